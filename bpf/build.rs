@@ -4,7 +4,7 @@ use std::{env, path::PathBuf};
 
 use libbpf_cargo::SkeletonBuilder;
 
-/// Source of each object, and its skeleton.
+/// The source file and the skeleton file of each BPF object.
 const OBJECTS: [(&str, &str); 2] =
     [("src/electrode.bpf.c", "electrode.skel.rs"), ("src/faults.bpf.c", "faults.skel.rs")];
 

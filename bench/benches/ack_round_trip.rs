@@ -1,11 +1,11 @@
-//! The leader sends one Prepare to one follower and has its ack: the shortest round there is.
+//! Benchmarks the shortest round: one Prepare to one follower, and its ack.
 
-use bench::{Comparison, Effort, Group, Site};
+use bench::{Comparison, Effort, Group, Testbed};
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::config::Offloads;
 
 fn ack_round_trip(criterion: &mut Criterion) {
-    let site = Site::new(2);
+    let site = Testbed::new(2);
     for payload_bytes in [64, 512, 1350] {
         let name = format!("ack_round_trip/{payload_bytes}_bytes");
         let comparison = Comparison::new(criterion, name, Effort::Normal);

@@ -1,20 +1,19 @@
-//! One `elec_broadcast` and `flush`: what it costs the leader until each copy is in its peer's socket.
+//! Benchmarks the leader's cost of one `elec_broadcast` and `flush`, until each copy is in its peer's socket.
 //!
-//! The kernel takes the broadcast only, so that all ways end in the same place; the whole fast path is
-//! `quorum_round`. What the peers and the leader do afterwards is not measured.
+//! Only the broadcast is offloaded, so that all backends deliver to a socket. `quorum_round` measures the whole fast path.
 
 use std::time::{Duration, Instant};
 
-use bench::{Comparison, Effort, Group, Site};
+use bench::{Comparison, Effort, Group, Testbed};
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::config::Offloads;
 
-/// Broadcasts between two clean-ups; all copies of them fit into the peers' sockets and the kernel's queue.
+/// Broadcasts between two drains. All their copies fit into the peers' sockets and the kernel's queue.
 const CHUNK: u64 = 32;
 
 fn broadcast(criterion: &mut Criterion) {
     for peers in [2, 4, 6] {
-        let site = Site::new(peers + 1);
+        let site = Testbed::new(peers + 1);
         for payload_bytes in [64, 512, 1350] {
             let name = format!("broadcast/{peers}_peers_{payload_bytes}_bytes");
             let comparison = Comparison::new(criterion, name, Effort::Normal);
@@ -25,20 +24,20 @@ fn broadcast(criterion: &mut Criterion) {
 }
 
 fn send(group: &mut Group, iterations: u64) -> Duration {
-    let mut took = Duration::ZERO;
+    let mut elapsed = Duration::ZERO;
     let mut left = iterations;
     while left > 0 {
         let chunk = left.min(CHUNK);
-        let since = Instant::now();
+        let start = Instant::now();
         for _ in 0..chunk {
             group.queue();
             group.flush();
         }
-        took += since.elapsed();
+        elapsed += start.elapsed();
         group.settle();
         left -= chunk;
     }
-    took
+    elapsed
 }
 
 criterion_group!(benches, broadcast);

@@ -1,12 +1,12 @@
-//! A follower's log: Prepares into it and, by `elec_poll_message`, out of it. Per op.
+//! Benchmarks a follower's log: the cost per op of appending Prepares and reading them with `elec_poll_message`.
 //!
-//! With the kernel's help an op is logged and acknowledged on arrival and read from mapped memory; with
-//! sockets it waits in the socket and is logged, and acknowledged, by the poll. Ops that are sent together get
-//! one ack from a poll, but one each from the kernel, whose way to the leader's vote is in the figure as well.
+//! With eBPF, an op is logged and acknowledged on arrival, and read from mapped memory. With sockets, the
+//! poll logs and acknowledges it. A poll sends one ack for all its ops, whereas the kernel sends one per op.
+//! The result includes counting those acks at the leader.
 
 use std::time::{Duration, Instant};
 
-use bench::{Comparison, Effort, Group, Site};
+use bench::{Comparison, Effort, Group, Testbed};
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::config::Offloads;
 
@@ -19,7 +19,7 @@ enum Part {
 }
 
 fn log(criterion: &mut Criterion) {
-    let site = Site::new(2);
+    let site = Testbed::new(2);
     for (part, name, effort) in [
         (Part::AppendAndPoll, "append_and_poll", Effort::Normal),
         (Part::Poll, "poll", Effort::MostlyPreparation),
@@ -33,26 +33,26 @@ fn log(criterion: &mut Criterion) {
     }
 }
 
-/// `iterations` ops in batches of `ops` that are sent together and polled together.
+/// Times `iterations` ops, sent and polled in batches of `ops`.
 fn run(group: &mut Group, part: Part, ops: u64, iterations: u64) -> Duration {
-    let mut took = Duration::ZERO;
+    let mut elapsed = Duration::ZERO;
     let mut left = iterations;
     while left > 0 {
         let batch = left.min(ops);
-        let mut since = Instant::now();
+        let mut start = Instant::now();
         for _ in 0..batch {
             group.queue();
         }
         group.flush();
         if matches!(part, Part::Poll) {
-            since = Instant::now();
+            start = Instant::now();
         }
         group.until_logged(FOLLOWER);
-        took += since.elapsed();
+        elapsed += start.elapsed();
         group.settle();
         left -= batch;
     }
-    took
+    elapsed
 }
 
 criterion_group!(benches, log);

@@ -1,7 +1,7 @@
-//! What each kernel program costs: by itself (`BPF_PROG_TEST_RUN`), then in traffic.
+//! Benchmarks each kernel program, in isolation (`BPF_PROG_TEST_RUN`) and under real traffic.
 //!
-//! `partial` is a checksum that a virtual device left to hardware, which is how packets arrive on veth and is
-//! taken as it is; `full` is one that a network card delivered without vouching for it, and is summed.
+//! `partial` packets have an offloaded checksum, as on veth, which the programs trust. `full` packets have a
+//! checksum that the NIC has not verified, so the programs compute it.
 
 use std::cell::Cell;
 use std::io;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use bench::frames::{self, Checksum, FOLLOWER, LEADER};
 use bench::programs::{Hook, Programs};
 use bench::run_stats::{Attached, Direction, RunStats, Runs};
-use bench::{Comparison, Effort, Group, GroupConfig, Site, skipped};
+use bench::{Comparison, Effort, Group, GroupConfig, Testbed, skipped};
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::abi::Verdict;
 use electrode::config::{Backend, Offloads};
@@ -21,41 +21,40 @@ const CHECKSUMS: [(&str, Checksum); 2] = [("partial", Checksum::Partial), ("full
 const CHUNK: u64 = 32;
 
 fn in_isolation(criterion: &mut Criterion) {
-    [false, true].iter().for_each(|keys| follower_with(criterion, *keys));
-    [false, true].iter().for_each(|keys| leader_with(criterion, *keys));
+    [false, true].iter().for_each(|authenticated| bench_follower(criterion, *authenticated));
+    [false, true].iter().for_each(|authenticated| bench_leader(criterion, *authenticated));
 }
 
-/// `keyed`: the group has a key.
-fn follower_with(criterion: &mut Criterion, keys: bool) {
-    let keyed = if keys { "keyed_" } else { "" };
-    let programs = match Programs::load(FOLLOWER, keys) {
+fn bench_follower(criterion: &mut Criterion, authenticated: bool) {
+    let prefix = if authenticated { "keyed_" } else { "" };
+    let programs = match Programs::load(FOLLOWER, authenticated) {
         Ok(programs) => programs,
         Err(e) => return skipped(&format!("cost of the follower's programs: {e}")),
     };
-    let clock = INGRESS.map(|hook| programs.clock_of(hook));
+    let clock = INGRESS.map(|hook| programs.clock_overhead_ns(hook));
     println!("reading the clock takes {clock:?} ns at {INGRESS:?}, which the figures exclude\n");
     let tail = Cell::new(0);
     for bytes in [64, 512, 1392] {
         for (checksum_name, checksum) in CHECKSUMS {
-            let name = format!("{keyed}new_op_{bytes}_bytes_{checksum_name}");
+            let name = format!("{prefix}new_op_{bytes}_bytes_{checksum_name}");
             measure(criterion, &programs, &name, Some(Verdict::TxAck), &INGRESS, |_| {
                 tail.set(tail.get() + 1);
                 frames::prepare(tail.get(), bytes, checksum)
             });
         }
     }
-    // A filter may have left out all new ops.
+    // A benchmark filter may have skipped all the cases above, so log one op here.
     tail.set(tail.get() + 1);
     let logged = frames::prepare(tail.get(), 64, Checksum::Partial);
     programs.run(Hook::Tc, Some(Verdict::TxAck), 1, |_| logged.clone());
-    let mut same = |name, verdict, frame: Vec<u8>| {
-        measure(criterion, &programs, &format!("{keyed}{name}"), Some(verdict), &INGRESS, |_| frame.clone());
+    let mut measure_repeated = |name, verdict, frame: Vec<u8>| {
+        measure(criterion, &programs, &format!("{prefix}{name}"), Some(verdict), &INGRESS, |_| frame.clone());
     };
-    same("duplicate_64_bytes", Verdict::TxAckRepeated, logged);
-    same("commit", Verdict::DropCommit, frames::commit(1, Checksum::Partial));
-    same("message_512_bytes", Verdict::PassMessage, frames::message(512));
-    same("foreign_512_bytes", Verdict::PassForeign, frames::foreign(512));
-    if keys {
+    measure_repeated("duplicate_64_bytes", Verdict::TxAckRepeated, logged);
+    measure_repeated("commit", Verdict::DropCommit, frames::commit(1, Checksum::Partial));
+    measure_repeated("message_512_bytes", Verdict::PassMessage, frames::message(512));
+    measure_repeated("foreign_512_bytes", Verdict::PassForeign, frames::foreign(512));
+    if authenticated {
         return;
     }
     measure(criterion, &programs, "foreign_512_bytes_sent", None, &[Hook::TcEgress], |_| {
@@ -63,9 +62,9 @@ fn follower_with(criterion: &mut Criterion, keys: bool) {
     });
 }
 
-fn leader_with(criterion: &mut Criterion, keys: bool) {
-    let keyed = if keys { "keyed_" } else { "" };
-    let programs = match Programs::load(LEADER, keys) {
+fn bench_leader(criterion: &mut Criterion, authenticated: bool) {
+    let prefix = if authenticated { "keyed_" } else { "" };
+    let programs = match Programs::load(LEADER, authenticated) {
         Ok(programs) => programs,
         Err(e) => return skipped(&format!("cost of the leader's programs: {e}")),
     };
@@ -76,7 +75,7 @@ fn leader_with(criterion: &mut Criterion, keys: bool) {
         frames::ack(op.get(), checksum)
     };
     for (checksum_name, checksum) in CHECKSUMS {
-        let name = format!("{keyed}vote_{checksum_name}");
+        let name = format!("{prefix}vote_{checksum_name}");
         measure(criterion, &programs, &name, Some(Verdict::DropVote), &INGRESS, |programs| {
             next_ack(programs, checksum)
         });
@@ -84,32 +83,32 @@ fn leader_with(criterion: &mut Criterion, keys: bool) {
     let vote = next_ack(&programs, Checksum::Partial);
     programs.run(Hook::Tc, Some(Verdict::DropVote), 1, |_| vote.clone());
     let repeated = Some(Verdict::DropVoteRepeated);
-    measure(criterion, &programs, &format!("{keyed}vote_repeated"), repeated, &INGRESS, |_| vote.clone());
+    measure(criterion, &programs, &format!("{prefix}vote_repeated"), repeated, &INGRESS, |_| vote.clone());
 }
 
-/// One figure a hook.
+/// Measures one case at each of `hooks`.
 fn measure(
     criterion: &mut Criterion,
     programs: &Programs,
     name: &str,
     verdict: Option<Verdict>,
     hooks: &[Hook],
-    next: impl Fn(&Programs) -> Vec<u8>,
+    next_frame: impl Fn(&Programs) -> Vec<u8>,
 ) {
     let mut comparison = Comparison::new(criterion, format!("programs/{name}"), Effort::MostlyPreparation);
     for &hook in hooks {
-        comparison.way(hook.name(), |count| programs.run(hook, verdict, count, &next));
+        comparison.variant(hook.name(), |count| programs.run(hook, verdict, count, &next_frame));
     }
     comparison.finish_list();
 }
 
 fn in_traffic(criterion: &mut Criterion) {
-    let site = Site::new(3);
+    let site = Testbed::new(3);
     if !site.has_ebpf() {
         return;
     }
-    let _on = match RunStats::enable() {
-        Ok(on) => on,
+    let _stats = match RunStats::enable() {
+        Ok(stats) => stats,
         Err(e) => return skipped(&format!("cost of programs in traffic: {e}")),
     };
     if let Err(e) = rounds(criterion, &site).and_then(|()| broadcasts(criterion)) {
@@ -117,8 +116,8 @@ fn in_traffic(criterion: &mut Criterion) {
     }
 }
 
-/// Both ingress programs' work while rounds go on.
-fn rounds(criterion: &mut Criterion, site: &Site) -> io::Result<()> {
+/// Measures the leader's and a follower's ingress program during rounds.
+fn rounds(criterion: &mut Criterion, site: &Testbed) -> io::Result<()> {
     for payload_bytes in [64, 512, 1350] {
         let name = format!("programs/in_traffic_{payload_bytes}_bytes");
         let mut comparison = Comparison::new(criterion, name, Effort::MostlyPreparation);
@@ -127,13 +126,13 @@ fn rounds(criterion: &mut Criterion, site: &Site) -> io::Result<()> {
             let config = GroupConfig { members: 3, backend: Backend::Ebpf, offloads, payload_bytes };
             let mut group = Group::open(site, config);
             let program = attached(site, member.index(), Direction::Ingress)?;
-            comparison.way(name, |count| {
-                let runs = runs_in(&program, || {
+            comparison.variant(name, |count| {
+                let runs = runs_during(&program, || {
                     group.rounds(count);
                     group.settle();
                 });
                 assert!(runs.count >= count, "{runs:?} in {count} rounds");
-                Duration::from_nanos((runs.ns_each() * count as f64) as u64)
+                Duration::from_nanos((runs.ns_per_run() * count as f64) as u64)
             });
             group.verify();
         }
@@ -142,20 +141,20 @@ fn rounds(criterion: &mut Criterion, site: &Site) -> io::Result<()> {
     Ok(())
 }
 
-/// The egress program on carriers. Each copy but the last passes the hook once more, inside the carrier's
-/// own run: that is part of the figure, once.
+/// Measures the egress program on broadcast templates. Each clone passes the hook again within the template's
+/// run, so the kernel counts its time twice. The result corrects for that.
 fn broadcasts(criterion: &mut Criterion) -> io::Result<()> {
     let name = "programs/in_traffic_broadcast_64_bytes".to_owned();
     let mut comparison = Comparison::new(criterion, name, Effort::MostlyPreparation);
     for peers in [2, 4, 6] {
-        let site = Site::new(peers + 1);
+        let site = Testbed::new(peers + 1);
         let offloads = Offloads { broadcast: true, ..Offloads::NONE };
         let config = GroupConfig { members: peers + 1, backend: Backend::Ebpf, offloads, payload_bytes: 64 };
         let mut group = Group::open(&site, config);
         let program = attached(&site, LEADER.index(), Direction::Egress)?;
-        let passing = runs_in(&program, || group.send_messages(200)).ns_each();
-        comparison.way(&format!("to_{peers}"), |count| {
-            let runs = runs_in(&program, || {
+        let pass_through_ns = runs_during(&program, || group.send_messages(200)).ns_per_run();
+        comparison.variant(&format!("to_{peers}"), |count| {
+            let runs = runs_during(&program, || {
                 for sent in 1..=count {
                     group.queue();
                     group.flush();
@@ -166,8 +165,8 @@ fn broadcasts(criterion: &mut Criterion) -> io::Result<()> {
                 group.settle();
             });
             assert_eq!(runs.count, count * peers as u64, "a broadcast template and its clones");
-            let again = passing * (runs.count - count) as f64;
-            Duration::from_nanos((runs.ns as f64 - again) as u64)
+            let double_counted_ns = pass_through_ns * (runs.count - count) as f64;
+            Duration::from_nanos((runs.ns as f64 - double_counted_ns) as u64)
         });
         group.verify();
     }
@@ -175,13 +174,13 @@ fn broadcasts(criterion: &mut Criterion) -> io::Result<()> {
     Ok(())
 }
 
-fn attached(site: &Site, member: usize, direction: Direction) -> io::Result<Attached> {
+fn attached(site: &Testbed, member: usize, direction: Direction) -> io::Result<Attached> {
     let fabric = site.fabric().expect("kernel programs run on virtual hosts");
     Attached::find(fabric.host(member), direction)
 }
 
-fn runs_in(program: &Attached, work: impl FnOnce()) -> Runs {
-    let runs = || program.runs().expect("an open program tells its counters");
+fn runs_during(program: &Attached, work: impl FnOnce()) -> Runs {
+    let runs = || program.runs().expect("an open program's counters are readable");
     let before = runs();
     work();
     runs().since(before)

@@ -1,15 +1,15 @@
-//! From `elec_broadcast` to the quorum event at the leader, one round at a time: the paper's whole fast path.
+//! Benchmarks the whole fast path, from `elec_broadcast` to the leader's quorum event, one round at a time.
 //!
-//! All followers' work is in the figure: with sockets they read and answer every Prepare, with the kernel's
-//! help they look into their log every 64 ops.
+//! The result includes the followers' work. With sockets they receive and acknowledge every Prepare. With
+//! eBPF they drain their log every 64 ops.
 
-use bench::{Comparison, Effort, Group, Site};
+use bench::{Comparison, Effort, Group, Testbed};
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::config::Offloads;
 
 fn quorum_round(criterion: &mut Criterion) {
     for members in [3, 5, 7] {
-        let site = Site::new(members);
+        let site = Testbed::new(members);
         for payload_bytes in [64, 1350] {
             let name = format!("quorum_round/{members}_replicas_{payload_bytes}_bytes");
             let comparison = Comparison::new(criterion, name, Effort::Normal);

@@ -1,11 +1,11 @@
-//! From a raft-rs proposal to its commit, with five members and their logs in memory.
+//! Benchmarks a raft-rs proposal until it commits, with five members and in-memory logs.
 //!
-//! All followers' work is in the figure. With kernel acks they take a step every 64 rounds, and otherwise in every round.
+//! The result includes the followers' work. They step every 64 rounds with kernel acks, and otherwise in every round.
 
 use std::time::{Duration, Instant};
 
 use bench::raft_rs::{Member, Network};
-use bench::{Comparison, Effort, Site};
+use bench::{Comparison, Effort, Testbed};
 use bytes::Bytes;
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::config::{Backend, EndpointConfig, UdpSend};
@@ -21,17 +21,17 @@ fn step(members: &mut [Member]) {
 }
 
 fn step_until(members: &mut [Member], is_done: impl Fn(&Member) -> bool) {
-    let since = Instant::now();
+    let start = Instant::now();
     step(&mut members[..1]);
     while !is_done(&members[0]) {
-        assert!(since.elapsed().as_secs() < 30, "the group makes no progress");
+        assert!(start.elapsed().as_secs() < 30, "the group makes no progress");
         step(&mut members[1..]);
         step(&mut members[..1]);
     }
 }
 
 fn rounds(members: &mut [Member], entries: u64, count: u64) -> Duration {
-    let since = Instant::now();
+    let start = Instant::now();
     for round in 1..=count {
         let index = members[0].raft().raft_log.last_index() + entries;
         (0..entries).for_each(|_| members[0].propose(Bytes::from_static(&[0; 64])));
@@ -40,19 +40,21 @@ fn rounds(members: &mut [Member], entries: u64, count: u64) -> Duration {
             step(&mut members[1..]);
         }
     }
-    since.elapsed()
+    start.elapsed()
 }
 
 fn raft(criterion: &mut Criterion) {
-    let site = Site::new(MEMBERS.into());
-    let ways = [
+    let site = Testbed::new(MEMBERS.into());
+    let variants = [
         ("tcp", Network::Tcp, SOCKETS),
         ("udp", Network::Udp, SOCKETS),
         ("ebpf", Network::Electrode, Backend::Ebpf),
     ];
     for entries in [1, 16] {
         let mut comparison = Comparison::new(criterion, format!("raft/{entries}_entries"), Effort::Normal);
-        for (name, network, backend) in ways.into_iter().filter(|way| site.backends().contains(&way.2)) {
+        for (name, network, backend) in
+            variants.into_iter().filter(|variant| site.backends().contains(&variant.2))
+        {
             let (dir, addresses) = (tempfile::tempdir().unwrap(), site.members());
             let open = |id: u8| {
                 let endpoint =
@@ -68,7 +70,7 @@ fn raft(criterion: &mut Criterion) {
             });
             step_until(&mut members, |first| first.raft().state == StateRole::Leader);
             rounds(&mut members, entries, 16);
-            comparison.way(name, |count| rounds(&mut members, entries, count));
+            comparison.variant(name, |count| rounds(&mut members, entries, count));
         }
         comparison.finish();
     }

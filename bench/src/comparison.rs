@@ -1,4 +1,4 @@
-//! The same work done in several ways, measured by criterion and summed up in one line each.
+//! Runs several variants of a benchmark under criterion and prints a one-line summary.
 
 use std::time::Duration;
 
@@ -6,30 +6,29 @@ use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion};
 use electrode::config::Offloads;
 
-use crate::{Group, GroupConfig, Site};
+use crate::{Group, GroupConfig, Testbed};
 
-/// How long criterion looks at one figure.
+/// How long criterion measures each variant.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Effort {
-    /// Nearly all of the time that passes is measured.
+    /// For routines that time nearly all of their work.
     Normal,
-    /// Most of the time that passes is preparation: only a little of it counts, and criterion's clock is that
-    /// of the measured part.
+    /// For routines that are mostly untimed setup. Criterion's budget counts only the timed part, so it must be short.
     MostlyPreparation,
 }
 
-/// Ways to do one thing; the first is the baseline of [`Comparison::finish`].
+/// A set of benchmark variants. The first is the baseline of [`Comparison::finish`].
 pub struct Comparison<'a> {
     name: String,
     group: BenchmarkGroup<'a, WallTime>,
     medians_ns: Vec<(String, f64)>,
 }
 
-/// Samples that a median needs to mean anything: criterion's `--test` takes one.
+/// Samples needed to report a median. Criterion's `--test` takes only one.
 const SAMPLES_MIN: usize = 5;
 
 impl<'a> Comparison<'a> {
-    /// `name` is the work: `broadcast/2_peers_64_bytes`.
+    /// Starts a comparison with a name such as `broadcast/2_peers_64_bytes`.
     pub fn new(criterion: &'a mut Criterion, name: String, effort: Effort) -> Self {
         let mut group = criterion.benchmark_group(name.clone());
         let (warm_up_ms, measure_ms) = match effort {
@@ -43,14 +42,14 @@ impl<'a> Comparison<'a> {
         Self { name, group, medians_ns: Vec::new() }
     }
 
-    /// Measures one way. `routine` does the work that often and says how long it took.
-    pub fn way(&mut self, name: &str, mut routine: impl FnMut(u64) -> Duration) {
+    /// Measures one variant. `routine` runs the given number of iterations and returns their duration.
+    pub fn variant(&mut self, name: &str, mut routine: impl FnMut(u64) -> Duration) {
         let mut samples = Vec::new();
         self.group.bench_function(name, |bencher| {
             bencher.iter_custom(|iterations| {
-                let took = routine(iterations);
-                samples.push(took.as_nanos() as f64 / iterations as f64);
-                took
+                let elapsed = routine(iterations);
+                samples.push(elapsed.as_nanos() as f64 / iterations as f64);
+                elapsed
             });
         });
         if samples.len() >= SAMPLES_MIN {
@@ -58,10 +57,10 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Measures `routine` on a new group for each backend, verifies each group and prints the line.
+    /// Measures `routine` on a new group for each backend, verifies each group and prints the summary.
     pub fn backends(
         mut self,
-        site: &Site,
+        site: &Testbed,
         offloads: Offloads,
         payload_bytes: usize,
         routine: impl Fn(&mut Group, u64) -> Duration,
@@ -69,20 +68,20 @@ impl<'a> Comparison<'a> {
         let members = site.members().len();
         for backend in if members > 2 { site.backends() } else { site.unicast_backends() } {
             let mut group = Group::open(site, GroupConfig { members, backend, offloads, payload_bytes });
-            self.way(backend.name(), |iterations| routine(&mut group, iterations));
+            self.variant(backend.name(), |iterations| routine(&mut group, iterations));
             group.settle();
             group.verify();
         }
         self.finish();
     }
 
-    /// Prints the line, each way as a multiple of the first one's speed.
+    /// Prints the summary, with each variant's speed-up over the first.
     pub fn finish(self) {
         let baseline = self.medians_ns.first().map(|(_, ns)| *ns);
         self.finish_against(baseline);
     }
 
-    /// Prints the line for figures of different things.
+    /// Prints the summary without speed-ups, for variants that do different work.
     pub fn finish_list(self) {
         self.finish_against(None);
     }
@@ -100,16 +99,16 @@ fn median(samples: &mut [f64]) -> f64 {
     samples[samples.len() / 2]
 }
 
-/// Every figure, and how many times faster than the baseline it is.
+/// Formats each median with its speed-up over the baseline.
 fn summary(medians_ns: &[(String, f64)], baseline_ns: Option<f64>) -> String {
     let figure = |(name, ns): &(String, f64)| match baseline_ns {
-        Some(baseline_ns) => format!("{name} {} (x{:.2})", time(*ns), baseline_ns / ns),
-        None => format!("{name} {}", time(*ns)),
+        Some(baseline_ns) => format!("{name} {} (x{:.2})", format_ns(*ns), baseline_ns / ns),
+        None => format!("{name} {}", format_ns(*ns)),
     };
     medians_ns.iter().map(figure).collect::<Vec<_>>().join(", ")
 }
 
-fn time(ns: f64) -> String {
+fn format_ns(ns: f64) -> String {
     if ns < 1000.0 { format!("{ns:.0} ns") } else { format!("{:.2} us", ns / 1000.0) }
 }
 
@@ -118,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_way_is_set_against_the_baseline() {
+    fn summary_shows_speedup_over_baseline() {
         let figures = [("udp-sendto".to_owned(), 9000.0), ("ebpf".to_owned(), 450.0)];
         let line = "udp-sendto 9.00 us (x1.00), ebpf 450 ns (x20.00)";
         assert_eq!(summary(&figures, Some(9000.0)), line);
@@ -126,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_ignores_one_bad_sample() {
+    fn median_ignores_outlier() {
         assert_eq!(median(&mut [5.0, 1e9, 4.0]), 5.0);
     }
 }

@@ -1,4 +1,4 @@
-//! Frames for the kernel programs, as they meet a group of three: member 0 leads view 0.
+//! Input frames for the kernel programs, in a group of three where member 0 leads view 0.
 
 use std::net::SocketAddr;
 
@@ -14,19 +14,19 @@ pub use electrode::model::frame::Checksum;
 pub const LEADER: ReplicaId = ReplicaId(0);
 /// The follower whose programs are measured.
 pub const FOLLOWER: ReplicaId = ReplicaId(1);
-/// Gate epoch of everybody.
+/// The gate epoch of all members.
 pub const EPOCH: Epoch = Epoch(1);
-/// Life of everybody.
+/// The incarnation of all members.
 pub const INCARNATION: u32 = 1;
-/// The group's key; groups without one do not look at the tag.
+/// The group's key. Programs without a key ignore the tag.
 pub const SECRET: [u8; SECRET_BYTES] = [0x5e; SECRET_BYTES];
-/// Consensus group.
+/// The group ID.
 pub const GROUP: u32 = 1;
 
-/// Of every sender, and of every receiver.
+/// The source and destination MAC addresses of every frame.
 pub const MACS: [Mac; 2] = [[2, 0, 0, 0, 0, 0xaa], [2, 0, 0, 0, 0, 0xbb]];
 
-/// Where the members live.
+/// Returns the members' addresses.
 pub fn members() -> [SocketAddr; 3] {
     [1, 2, 3].map(|host| SocketAddr::from(([10, 0, 0, host], 9000)))
 }
@@ -45,34 +45,34 @@ fn frame_between(from: ReplicaId, to: ReplicaId, parts: &[&[u8]], checksum: Chec
     frame::build(MACS, members[from.index()], members[to.index()], &datagram, checksum)
 }
 
-/// The leader's Prepare of one op to the follower.
+/// Builds the leader's Prepare for one op.
 pub fn prepare(op: u64, payload_bytes: usize, checksum: Checksum) -> Vec<u8> {
     let commit = OpNumber(op.saturating_sub(1));
     let header = origin(LEADER).prepare(&batch(op), commit, ReplicaSet::all(3), payload_bytes as u16);
     frame_between(LEADER, FOLLOWER, &[header.as_bytes(), &vec![0xa5; payload_bytes]], checksum)
 }
 
-/// The follower's ack of one op to the leader.
+/// Builds the follower's ack for one op.
 pub fn ack(op: u64, checksum: Checksum) -> Vec<u8> {
     let prepare = origin(LEADER).prepare(&batch(op), OpNumber(0), ReplicaSet::all(3), 0);
     let header = prepare_ok(&prepare, FOLLOWER, INCARNATION, OpNumber(op));
     frame_between(FOLLOWER, LEADER, &[header.as_bytes()], checksum)
 }
 
-/// The leader's commit number to the follower.
+/// Builds the leader's Commit.
 pub fn commit(op: u64, checksum: Checksum) -> Vec<u8> {
     let header = origin(LEADER).commit(View(0), EPOCH, OpNumber(op), ReplicaSet::all(3));
     frame_between(LEADER, FOLLOWER, &[header.as_bytes()], checksum)
 }
 
-/// An application's message from the leader to the follower.
+/// Builds an application message from the leader to the follower.
 pub fn message(payload_bytes: usize) -> Vec<u8> {
     let header = origin(LEADER).message(View(0), ReplicaSet::all(3), payload_bytes as u16);
     let payload = vec![0xa5; payload_bytes];
     frame_between(LEADER, FOLLOWER, &[header.as_bytes(), &payload], Checksum::Partial)
 }
 
-/// Somebody's datagram to the follower's host: ours in all but the port.
+/// Builds a datagram for an unrelated port on the follower's host.
 pub fn foreign(payload_bytes: usize) -> Vec<u8> {
     let [from, mut to, _] = members();
     to.set_port(53);
@@ -87,14 +87,14 @@ mod tests {
 
     use super::*;
 
-    /// The model's judgement, so that a benchmark's frames mean what their names say without privileges.
-    fn judge(me: ReplicaId, frame: &[u8]) -> Verdict {
-        let verdicts = [false, true].map(|authenticated| judge_with(me, frame, authenticated));
+    /// Returns the model's verdict, which needs no privileges.
+    fn verdict(me: ReplicaId, frame: &[u8]) -> Verdict {
+        let verdicts = [false, true].map(|authenticated| verdict_with(me, frame, authenticated));
         assert_eq!(verdicts[0], verdicts[1], "a key makes no difference");
         verdicts[0]
     }
 
-    fn judge_with(me: ReplicaId, frame: &[u8], authenticated: bool) -> Verdict {
+    fn verdict_with(me: ReplicaId, frame: &[u8], authenticated: bool) -> Verdict {
         let mut kernel = Kernel::new(Params {
             config_hash: 0,
             group: GROUP,
@@ -133,14 +133,14 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_what_they_are_called() {
+    fn frames_get_expected_verdicts() {
         for checksum in [Checksum::Partial, Checksum::Full] {
-            assert_eq!(judge(FOLLOWER, &prepare(7, 1350, checksum)), Verdict::TxAck);
-            assert_eq!(judge(FOLLOWER, &prepare(6, 64, checksum)), Verdict::TxAckRepeated);
-            assert_eq!(judge(FOLLOWER, &commit(6, checksum)), Verdict::DropCommit);
-            assert_eq!(judge(LEADER, &ack(7, checksum)), Verdict::DropVote);
+            assert_eq!(verdict(FOLLOWER, &prepare(7, 1350, checksum)), Verdict::TxAck);
+            assert_eq!(verdict(FOLLOWER, &prepare(6, 64, checksum)), Verdict::TxAckRepeated);
+            assert_eq!(verdict(FOLLOWER, &commit(6, checksum)), Verdict::DropCommit);
+            assert_eq!(verdict(LEADER, &ack(7, checksum)), Verdict::DropVote);
         }
-        assert_eq!(judge(FOLLOWER, &message(64)), Verdict::PassMessage);
-        assert_eq!(judge(FOLLOWER, &foreign(64)), Verdict::PassForeign);
+        assert_eq!(verdict(FOLLOWER, &message(64)), Verdict::PassMessage);
+        assert_eq!(verdict(FOLLOWER, &foreign(64)), Verdict::PassForeign);
     }
 }

@@ -1,5 +1,5 @@
-//! What the nodes over OmniPaxos and raft-rs share: the command line, client protocol and store of `paxos-demo replica`.
-//! The same code thus starts, loads and checks them all.
+//! The harness of the OmniPaxos and raft-rs nodes: the command line, client protocol and store of `paxos-demo
+//! replica`. The same code can thus start, load and check all of them.
 
 mod frontend;
 

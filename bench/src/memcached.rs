@@ -1,5 +1,6 @@
-//! GETs of one memcached with one thread, over UDP, asked as our load generator asks: from another virtual host, by sessions with four keys
-//! each that share one batched socket. Every answer is checked.
+//! Measures the GET rate of a single-threaded memcached over UDP. As in Electrode's load generator, the
+//! sessions run on another virtual host, have four keys each and share one batched socket. Every response is
+//! checked.
 
 use std::error::Error;
 use std::io;
@@ -12,40 +13,40 @@ use paxos_demo::bench::under_load::WARM_UP;
 use paxos_demo::stop::Stop;
 use paxos_demo::workload::batch_socket::BatchSocket;
 
-use crate::peers::Shape;
+use crate::peers::RunParams;
 
 const PORT: u16 = 11211;
-/// Of a session.
+/// Keys per session.
 const KEYS: usize = 4;
-/// What stands before the text of a datagram: number of the request, of this datagram, how many there are, and nothing.
+/// Length of memcached's UDP header: request ID, sequence number, datagram count and a reserved field.
 const FRAME_BYTES: usize = 8;
-/// For one answer, and so often while the server starts.
-const PATIENCE: Duration = Duration::from_millis(200);
+/// The receive timeout, and the retry interval while the server starts.
+const TIMEOUT: Duration = Duration::from_millis(200);
 const TRIES: usize = 50;
 
-/// It ends with this.
+/// The memcached process, killed on drop.
 struct Server(Child);
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// A GET, and its answer without the frame.
+/// A GET request and its expected response, without the UDP header.
 struct Get {
     request: Vec<u8>,
-    answer: Vec<u8>,
+    response: Vec<u8>,
 }
 
 fn framed(number: usize, text: &str) -> Vec<u8> {
     [&(number as u16).to_be_bytes()[..], &[0, 0, 0, 1, 0, 0], text.as_bytes()].concat()
 }
 
-/// Starts a server, and returns how many GETs it answers in a second. `apart`: each is a packet of its own.
-pub fn gets_per_second(shape: &Shape, apart: bool, stop: &Stop) -> Result<f64, Box<dyn Error>> {
+/// Starts a server and returns its GETs per second. With `no_gso`, each request is sent as a separate packet.
+pub fn gets_per_second(params: &RunParams, no_gso: bool, stop: &Stop) -> Result<f64, Box<dyn Error>> {
     let fabric = Fabric::new(FabricConfig { hosts: 2, ..FabricConfig::default() })?;
     let [server, client] = [0, 1].map(|host| fabric.host(host));
     let mut command = Command::new("memcached");
@@ -67,14 +68,14 @@ pub fn gets_per_second(shape: &Shape, apart: bool, stop: &Stop) -> Result<f64, B
     );
     let socket = client.netns().run(|| UdpSocket::bind((client.addr(), 0)))??;
     socket.connect(SocketAddr::from((server.addr(), PORT)))?;
-    socket.set_read_timeout(Some(PATIENCE))?;
-    let gets = (0..shape.clients * KEYS).map(|number| store(&socket, number, shape.payload_bytes));
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    let gets = (0..params.clients * KEYS).map(|number| store(&socket, number, params.payload_bytes));
     let gets = gets.collect::<io::Result<Vec<_>>>()?;
-    let socket = BatchSocket::new(socket, shape.clients);
-    Ok(load(if apart { socket.apart() } else { socket }, &gets, shape.seconds, stop)?)
+    let socket = BatchSocket::new(socket, params.clients);
+    Ok(load(if no_gso { socket.without_gso() } else { socket }, &gets, params.seconds, stop)?)
 }
 
-/// Writes a key.
+/// Writes a key and returns the GET for it.
 fn store(socket: &UdpSocket, number: usize, bytes: usize) -> io::Result<Get> {
     let (key, value) = (format!("key{number:05}"), format!("{number:0bytes$}"));
     let (set, mut reply) =
@@ -82,40 +83,41 @@ fn store(socket: &UdpSocket, number: usize, bytes: usize) -> io::Result<Get> {
     for _ in 0..TRIES {
         match socket.send(&set).and_then(|_| socket.recv(&mut reply)) {
             Ok(length) if reply[..length] == framed(number, "STORED\r\n") => {
-                let answer = format!("VALUE {key} 0 {}\r\n{value}\r\nEND\r\n", value.len()).into_bytes();
-                return Ok(Get { request: framed(number, &format!("get {key}\r\n")), answer });
+                let response = format!("VALUE {key} 0 {}\r\n{value}\r\nEND\r\n", value.len()).into_bytes();
+                return Ok(Get { request: framed(number, &format!("get {key}\r\n")), response });
             }
-            _ => std::thread::sleep(PATIENCE),
+            _ => std::thread::sleep(TIMEOUT),
         }
     }
     Err(io::Error::other("memcached did not store the value"))
 }
 
-/// Each session asks for its next key as soon as it has an answer.
+/// Runs the closed-loop sessions and returns the GETs per second.
 fn load(mut socket: BatchSocket, gets: &[Get], seconds: f64, stop: &Stop) -> io::Result<f64> {
     let mut next: Vec<usize> = (0..gets.len()).step_by(KEYS).collect();
-    let (begin, mut answered) = (Instant::now() + WARM_UP, 0_u32);
-    while begin.elapsed().as_secs_f64() < seconds {
+    let (start, mut completed) = (Instant::now() + WARM_UP, 0_u32);
+    while start.elapsed().as_secs_f64() < seconds {
         if stop.requested() {
             return Err(io::Error::other("interrupted; all temporary resources were removed"));
         }
         socket.send(next.drain(..).map(|number| &gets[number].request[..]))?;
-        let receive = if gets.len() == KEYS { BatchSocket::look_and_receive } else { BatchSocket::receive };
+        let receive =
+            if gets.len() == KEYS { BatchSocket::receive_busy_polling } else { BatchSocket::receive };
         let received = (0..TRIES).map(|_| receive(&mut socket)).find(|received| !matches!(received, Ok(0)));
         for i in 0..received.ok_or_else(|| io::Error::other("memcached stopped responding"))?? {
             let (frame, text) =
                 socket.datagram(i).split_first_chunk::<FRAME_BYTES>().unwrap_or((&[0; FRAME_BYTES], &[]));
             let number = usize::from(u16::from_be_bytes([frame[0], frame[1]]));
-            if gets.get(number).is_none_or(|get| get.answer != text) {
+            if gets.get(number).is_none_or(|get| get.response != text) {
                 return Err(io::Error::other(format!("memcached returned {}", text.escape_ascii())));
             }
             next.push(number - number % KEYS + (number + 1) % KEYS);
         }
-        if Instant::now() >= begin {
-            answered += next.len() as u32;
+        if Instant::now() >= start {
+            completed += next.len() as u32;
         }
     }
-    Ok(f64::from(answered) / seconds)
+    Ok(f64::from(completed) / seconds)
 }
 
 #[cfg(test)]
@@ -123,13 +125,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_asks_for_its_keys_in_turn_until_an_answer_is_wrong() {
+    fn session_cycles_through_keys_and_detects_wrong_response() {
         let [server, client] = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
         client.connect(server.local_addr().unwrap()).unwrap();
-        client.set_read_timeout(Some(PATIENCE)).unwrap();
-        server.set_read_timeout(Some(PATIENCE * TRIES as u32)).unwrap();
+        client.set_read_timeout(Some(TIMEOUT)).unwrap();
+        server.set_read_timeout(Some(TIMEOUT * TRIES as u32)).unwrap();
         let get =
-            |number| Get { request: framed(number, "get"), answer: format!("value {number}").into_bytes() };
+            |number| Get { request: framed(number, "get"), response: format!("value {number}").into_bytes() };
         let gets: Vec<Get> = (0..KEYS).map(get).collect();
         let error = std::thread::scope(|scope| {
             scope.spawn(|| {

@@ -1,26 +1,21 @@
 //! A replica over [OmniPaxos](https://docs.rs/omnipaxos), for `scripts/bench --peers`: another library's consensus under
 //! the same clients, the same state machine and the same sockets as our own replica.
 //!
-//! It is meant to be fast, for a comparison that a slow opponent loses says nothing:
+//! It is tuned for speed, so that the comparison is fair:
 //!
-//! - It sends and receives with the `udp` backend of our own library: `sendmmsg` and `recvmmsg`, large buffers, what
-//!   goes to or comes from one host as one (UDP_SEGMENT, UDP_GRO), the same waits. No packet meets a kernel program.
-//! - A batch size of 1, and nothing is taken from the library before all that arrived was given to it: it then joins
-//!   entries, acceptances and decided indexes of one round by itself. No request waits for a timer.
-//! - A message that fits shares a datagram with others for the same member. A `Decide` alone waits for company as
-//!   long as our leader's commit number does (`commit_notice_delay_ms`).
-//! - A read takes no entry in the log, as with us: it waits for the first one that was proposed after it arrived.
-//! - The log is trimmed, so that it stays short.
+//! - It uses Electrode's `udp` backend: `sendmmsg`, `recvmmsg`, large buffers, GSO and GRO. No eBPF program is attached.
+//! - The batch size is 1, so no request waits for a timer. OmniPaxos still merges the messages of a round, because it
+//!   receives all pending input before its output is collected.
+//! - Messages for one member share datagrams. A lone `Decide` is delayed by `commit_notice_delay_ms`, as in Electrode.
+//! - A read adds no log entry. It waits for the first entry proposed after it arrived.
+//! - The log is trimmed regularly.
 //!
-//! With `--backend udp-sendto` the same node runs over plain sockets, as a user of that library would write them first: one
-//! `sendto` for each datagram, one receive call for each, no UDP_SEGMENT. All else is equal: it still takes all that arrived
-//! before it asks the library what to send, and messages share datagrams. `scripts/bench --peers` shows both, as
-//! `omnipaxos` and `omnipaxos-plain`.
+//! `--backend udp-sendto` (`omnipaxos-plain`) differs only in using one system call per datagram and no GSO,
+//! as a simple integration would. `--backend ebpf` offloads the steady state through the adapter in
+//! `fast.rs`.
 //!
-//! With `--backend ebpf` its steady state is the kernel's: `fast.rs` is the recipe for that, for other libraries too.
-//!
-//! What it leaves out, for it is not measured: recovery and persistence (a node that dies is gone), expiry (no time is
-//! replicated), commands and results of more than a datagram, keys, Redis clients.
+//! The node omits what the benchmarks do not measure: persistence, recovery, expiry, commands and results
+//! larger than a datagram, authentication and Redis clients.
 
 mod core;
 mod fast;

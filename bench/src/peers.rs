@@ -1,5 +1,4 @@
-//! `scripts/bench --peers`: our group beside other systems, in the same namespaces and under the same closed-loop
-//! clients.
+//! `scripts/bench --peers`: compares Electrode with other systems, in the same namespaces and with the same closed-loop clients.
 //!
 //! | system | what it is |
 //! |---|---|
@@ -8,11 +7,10 @@
 //! | `omnipaxos-ebpf` | the same node on the kernel's fast path |
 //! | `omnipaxos-plain` | the same node over plain UDP: a system call for each datagram, out and in |
 //! | `raft-ebpf` `raft-udp` `raft-tcp` | one raft-rs node ([`crate::raft_rs`]) over `electrode-raft`, batched sockets and TCP |
-//! | `etcd` | the server as Debian packs it, over gRPC (`peers/etcd.rs`, feature `etcd`) |
+//! | `etcd` | Debian's etcd package, over gRPC (`peers/etcd.rs`, feature `etcd`) |
 //! | `openraft` | a store on that library, with pipelined replication over TCP (`peers/openraft.rs`, feature `openraft`) |
 //!
-//! Within one repeat the systems run back to back, in turning order, and a ratio is the median over such pairs
-//! ([`ratio`]).
+//! Within one repeat the systems run back to back, in rotating order. A ratio is the median over such pairs ([`ratio`]).
 
 #[cfg(feature = "etcd")]
 pub mod etcd;
@@ -33,10 +31,10 @@ use paxos_demo::config::{Batching, OffloadChoice};
 use paxos_demo::report::{Batch, Latency, Run, Setting, jumbo};
 use serde::Serialize;
 
-/// `--json`.
+/// The report that `--json` writes.
 pub type PeersReport = crate::versus::Report<PeerRun, ratio::Ratio>;
 
-/// What is compared.
+/// A system under comparison.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum System {
@@ -63,7 +61,7 @@ pub enum System {
 }
 
 impl System {
-    /// The word on the command line and in reports.
+    /// Returns the name used on the command line and in reports.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Ebpf => "ebpf",
@@ -79,7 +77,7 @@ impl System {
         }
     }
 
-    /// The program to start as a replica; etcd is none.
+    /// Returns the name of the server binary.
     pub fn program(self) -> &'static str {
         match self {
             Self::Ebpf | Self::Udp => "paxos-demo",
@@ -92,16 +90,16 @@ impl System {
         }
     }
 
-    /// How many requests share a message: ours is told, the others do as they like.
-    fn batch(self, asked: Batch) -> Batch {
+    /// Returns the effective batching. Only Electrode's is configurable.
+    fn batch(self, requested: Batch) -> Batch {
         match self {
-            Self::Ebpf | Self::Udp => asked,
+            Self::Ebpf | Self::Udp => requested,
             _ => Batch(Batching::Auto),
         }
     }
 
-    /// One run of a system whose replicas speak the protocol of ours.
-    pub fn run_spec(self, shape: &Shape, repeat: usize, program: PathBuf) -> RunSpec {
+    /// Describes one run of a system that speaks Electrode's client protocol.
+    pub fn run_spec(self, params: &RunParams, repeat: usize, program: PathBuf) -> RunSpec {
         RunSpec {
             backend: match self {
                 Self::Ebpf | Self::OmnipaxosEbpf | Self::RaftEbpf => BackendChoice::Ebpf,
@@ -110,43 +108,43 @@ impl System {
                 Self::Etcd | Self::Openraft => BackendChoice::Auto,
             },
             setting: Setting {
-                reads: shape.reads,
-                replicas: shape.replicas,
-                clients: shape.clients,
-                payload_bytes: shape.payload_bytes,
-                batch: self.batch(shape.batch),
-                mtu: jumbo(shape.mtu),
+                reads: params.reads,
+                replicas: params.replicas,
+                clients: params.clients,
+                payload_bytes: params.payload_bytes,
+                batch: self.batch(params.batch),
+                mtu: jumbo(params.mtu),
                 ..Setting::default()
             },
             offloads: OffloadChoice::ALL,
             hook: HookChoice::Auto,
-            seconds: shape.seconds,
+            seconds: params.seconds,
             repeat,
             program: Some(program),
         }
     }
 }
 
-/// What the runs that are compared have in common.
+/// The parameters shared by the runs of one comparison.
 #[derive(Copy, Clone, Debug)]
-pub struct Shape {
+pub struct RunParams {
     /// Members of the group.
     pub replicas: usize,
     /// Closed-loop clients.
     pub clients: usize,
     /// Size of the values.
     pub payload_bytes: usize,
-    /// Of a hundred requests so many read; `None`: the usual mix, in which an eighth does.
+    /// Percentage of reads. `None` means one request in eight.
     pub reads: Option<u8>,
     /// Length of the measured window.
     pub seconds: f64,
-    /// Requests in a message of our leader.
+    /// Requests per Prepare in Electrode.
     pub batch: Batch,
-    /// Of the network between the members.
+    /// The MTU between the members.
     pub mtu: u32,
 }
 
-impl Default for Shape {
+impl Default for RunParams {
     fn default() -> Self {
         Self {
             replicas: 5,
@@ -163,7 +161,7 @@ impl Default for Shape {
 /// One run of one system.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct PeerRun {
-    /// Which.
+    /// The measured system.
     pub system: System,
     /// Members of the group.
     pub replicas: usize,
@@ -171,26 +169,26 @@ pub struct PeerRun {
     pub clients: usize,
     /// Size of the values.
     pub payload_bytes: usize,
-    /// Requests in a message of the leader.
+    /// Requests per replication message.
     pub batch: Batch,
     /// Number of the repeat, from 0: runs of one repeat were interleaved.
     pub repeat: usize,
     /// Length of the measured window.
     pub seconds: f64,
-    /// Requests answered within it.
+    /// Requests completed in the measured window.
     pub requests: u64,
-    /// Wrong or missing answers, and differing states.
+    /// Wrong or missing responses, and state mismatches.
     pub errors: u64,
-    /// Requests a second.
+    /// Requests per second.
     pub throughput_rps: f64,
-    /// Time from the first send to the answer.
+    /// Time from the first send to the response.
     pub latency_us: Latency,
-    /// Busy time of the whole machine over the requests.
+    /// CPU time of the whole machine per request.
     pub cpu_us_per_request: f64,
 }
 
 impl PeerRun {
-    /// A run that [`paxos_demo::bench::run::measure`] made.
+    /// Converts a result of [`paxos_demo::bench::run::measure`].
     pub fn of(system: System, run: &Run) -> Self {
         Self {
             system,
@@ -209,16 +207,16 @@ impl PeerRun {
     }
 }
 
-/// What the answers of a run were.
+/// The result of checking a run's responses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checked {
-    /// How many were checked.
+    /// The number of checked responses.
     pub checked: u64,
-    /// Wrong and missing ones, described.
+    /// Descriptions of wrong and missing responses.
     pub problems: Vec<String>,
 }
 
-/// What a reader must know of a system that is not ours.
+/// Returns the caveats to print with a system's results.
 pub fn note(system: System) -> Option<&'static str> {
     match system {
         System::Ebpf => Some(
@@ -255,19 +253,19 @@ pub fn note(system: System) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::versus::turned;
+    use crate::versus::rotated;
 
     #[test]
-    fn everybody_is_first_once() {
+    fn run_order_rotates() {
         let systems = [System::Ebpf, System::Udp, System::Etcd];
-        let first: Vec<_> = (0..4).map(|repeat| turned(&systems, repeat)[0]).collect();
+        let first: Vec<_> = (0..4).map(|repeat| rotated(&systems, repeat)[0]).collect();
         assert_eq!(first, [System::Ebpf, System::Udp, System::Etcd, System::Ebpf]);
-        assert!((0..4).all(|repeat| turned(&systems, repeat).len() == 3));
-        assert_eq!(turned::<System>(&[], 3), []);
+        assert!((0..4).all(|repeat| rotated(&systems, repeat).len() == 3));
+        assert_eq!(rotated::<System>(&[], 3), []);
     }
 
     #[test]
-    fn a_system_has_one_name_everywhere() {
+    fn system_names_match_in_cli_and_json() {
         for system in System::value_variants() {
             let on_command_line = system.to_possible_value().expect("none is hidden");
             assert_eq!(on_command_line.get_name(), system.as_str());
@@ -275,19 +273,19 @@ mod tests {
         }
     }
 
-    /// The run is refused if the replicas say that they have others.
+    /// A run fails if the replicas report a backend other than the requested one.
     #[test]
-    fn the_nodes_over_omnipaxos_differ_in_their_sockets_alone() {
-        let spec = |system: System| system.run_spec(&Shape::default(), 0, system.program().into());
+    fn omnipaxos_variants_differ_only_in_backend() {
+        let spec = |system: System| system.run_spec(&RunParams::default(), 0, system.program().into());
         let (batched, plain) = (spec(System::Omnipaxos), spec(System::OmnipaxosPlain));
         assert_eq!((batched.backend, plain.backend), (BackendChoice::Udp, BackendChoice::UdpSendto));
         assert_eq!((batched.program, batched.setting), (plain.program, plain.setting));
     }
 
     #[test]
-    fn only_our_leader_is_told_how_to_batch() {
-        let shape = Shape { batch: Batch(Batching::One), ..Shape::default() };
-        let batch = |system: System| system.run_spec(&shape, 0, PathBuf::new()).setting.batch.0;
+    fn batch_setting_applies_only_to_electrode() {
+        let params = RunParams { batch: Batch(Batching::One), ..RunParams::default() };
+        let batch = |system: System| system.run_spec(&params, 0, PathBuf::new()).setting.batch.0;
         assert_eq!((batch(System::Ebpf), batch(System::Udp)), (Batching::One, Batching::One));
         assert_eq!(
             (batch(System::Omnipaxos), batch(System::OmnipaxosPlain)),

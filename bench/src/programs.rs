@@ -1,9 +1,9 @@
-//! The kernel programs by themselves: loaded with a state of our own and run by `BPF_PROG_TEST_RUN`.
+//! Runs the kernel programs in isolation, with prepared maps and `BPF_PROG_TEST_RUN`.
 //!
-//! The kernel times its own loop over a program. It can repeat a run, but an ack overwrites the Prepare that it
-//! answers, and at XDP a repeated run goes through a dispatcher that is patched in for the purpose. So every
-//! run is a call of its own, with a fresh packet; what reading the clock costs is known from a program that
-//! does nothing, and subtracted. Such a run also finds colder caches than a repeated one, as in traffic.
+//! The kernel's `repeat` option is unusable here: an ack overwrites its Prepare, and repeated XDP runs go
+//! through a specially patched dispatcher. Each run is therefore one call with a fresh packet, which also
+//! leaves the caches about as cold as in real traffic. The clock overhead is measured with an empty program
+//! and subtracted.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -20,13 +20,13 @@ use libbpf_rs::{MapCore, MapFlags};
 
 use crate::frames::{self, EPOCH, INCARNATION, LEADER};
 
-/// As many slots as an endpoint has by default, so that appends meet memory as cold as in production.
+/// The endpoint's default, so that appends miss the cache as often as in production.
 const SLOTS: u32 = 16 * 1024;
 const WINDOW: u32 = 16 * 1024;
-/// Runs from which the cost of reading the clock is taken.
+/// Samples taken to measure the clock overhead.
 const CLOCK_RUNS: usize = 2000;
 
-/// Which program runs.
+/// The hook whose program runs.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Hook {
     /// TC ingress.
@@ -38,7 +38,7 @@ pub enum Hook {
 }
 
 impl Hook {
-    /// Name of the figure.
+    /// Returns the name used in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Tc => "tc",
@@ -51,25 +51,25 @@ impl Hook {
 /// The programs of one member, with its gate open.
 pub struct Programs {
     skel: ElectrodeSkel<'static>,
-    /// Nanoseconds that a call with one run takes at TC and at XDP if the program does nothing.
+    /// The reported duration of an empty program at TC and at XDP, in nanoseconds.
     clock_ns: [f64; 2],
 }
 
 impl Programs {
-    /// A follower's (`me` is not [`LEADER`]) or the leader's; of a group with or without a key.
+    /// Loads the programs of member `me`, which leads if it is [`LEADER`].
     pub fn load(me: ReplicaId, authenticated: bool) -> io::Result<Self> {
-        let other = |e: libbpf_rs::Error| io::Error::other(format!("{e:#}"));
-        // One leaked object a member, for the life of a benchmark.
+        let to_io_error = |e: libbpf_rs::Error| io::Error::other(format!("{e:#}"));
+        // Leaked, so that the skeleton can be `'static`.
         let storage = Box::leak(Box::new(MaybeUninit::uninit()));
-        let mut open = ElectrodeSkelBuilder::default().open(storage).map_err(other)?;
+        let mut open = ElectrodeSkelBuilder::default().open(storage).map_err(to_io_error)?;
         let constants = open.maps.rodata_data.as_deref_mut();
         constants.ok_or_else(|| io::Error::other("the BPF object has no .rodata"))?.elec_params =
             elec_params { authenticated: authenticated.into(), ..params(me) };
         let slot_bytes = abi::SLOT_HEADER_BYTES + abi::PAYLOAD_BYTES_MAX + 8;
-        open.maps.elec_slots.set_max_entries(SLOTS).map_err(other)?;
-        open.maps.elec_slots.set_value_size(slot_bytes as u32).map_err(other)?;
-        open.maps.elec_rounds.set_max_entries(WINDOW).map_err(other)?;
-        let skel = open.load().map_err(other)?;
+        open.maps.elec_slots.set_max_entries(SLOTS).map_err(to_io_error)?;
+        open.maps.elec_slots.set_value_size(slot_bytes as u32).map_err(to_io_error)?;
+        open.maps.elec_rounds.set_max_entries(WINDOW).map_err(to_io_error)?;
+        let skel = open.load().map_err(to_io_error)?;
         let clock_ns =
             [clock_ns(libbpf_sys::BPF_PROG_TYPE_SCHED_CLS)?, clock_ns(libbpf_sys::BPF_PROG_TYPE_XDP)?];
         let programs = Self { skel, clock_ns };
@@ -87,7 +87,7 @@ impl Programs {
         let state = if me == LEADER { GateState::Lead } else { GateState::Follow };
         let control = elec_control {
             gate: GateWord { state, busy: false, epoch: EPOCH, op: OpNumber(0) }.pack(),
-            // Nobody reads this log, so every slot may be reused at any time (F6).
+            // The log is never read, so every slot may be reused at any time (F6).
             released: (1 << abi::OP_BITS) - 1,
             incarnation: [INCARNATION.into(); abi::MEMBERS_MAX],
             own_mac: words::mac_word(Some(frames::MACS[1])),
@@ -100,7 +100,7 @@ impl Programs {
         put(&maps.elec_keys, 0, bytes_of(&elec_keys { key: [key, elec_key::default()] }));
     }
 
-    /// L1: opens a round that waits for more votes than one.
+    /// L1: publishes a round that needs two acks.
     pub fn begin_round(&self, op: u64) {
         let round = elec_round {
             vote: words::vote_word(EPOCH, OpNumber(op)),
@@ -112,27 +112,27 @@ impl Programs {
         put(&self.skel.maps.elec_rounds, op as u32 % WINDOW, bytes_of(&round));
     }
 
-    /// Time of `count` runs, each on a frame of its own and all ending in `verdict`. The egress program has
-    /// no verdict for what is no carrier (`None`).
+    /// Returns the duration of `count` runs, each on a new frame, and asserts that all end in `verdict`. Pass
+    /// `None` for the egress program, which counts verdicts only for broadcast templates.
     pub fn run(
         &self,
         hook: Hook,
         verdict: Option<Verdict>,
         count: u64,
-        next: impl Fn(&Self) -> Vec<u8>,
+        next_frame: impl Fn(&Self) -> Vec<u8>,
     ) -> Duration {
-        let before = verdict.map(|verdict| self.counted(verdict));
-        let run = |_| self.test_run(hook, &next(self));
+        let before = verdict.map(|verdict| self.verdict_count(verdict));
+        let run = |_| self.test_run(hook, &next_frame(self));
         let mut runs: Vec<_> = (0..count).map(run).collect();
         for (verdict, before) in verdict.iter().zip(before) {
-            assert_eq!(self.counted(*verdict) - before, count, "{verdict:?} at {hook:?}");
+            assert_eq!(self.verdict_count(*verdict) - before, count, "{verdict:?} at {hook:?}");
         }
-        let each = (usual(&mut runs) - self.clock_of(hook)).max(0.0);
-        Duration::from_nanos((each * count as f64) as u64)
+        let ns_per_run = (interquartile_mean(&mut runs) - self.clock_overhead_ns(hook)).max(0.0);
+        Duration::from_nanos((ns_per_run * count as f64) as u64)
     }
 
-    /// What reading the clock takes in a call, by hook; subtracted already.
-    pub fn clock_of(&self, hook: Hook) -> f64 {
+    /// Returns the clock overhead that [`Self::run`] subtracts, in nanoseconds.
+    pub fn clock_overhead_ns(&self, hook: Hook) -> f64 {
         self.clock_ns[usize::from(hook == Hook::Xdp)]
     }
 
@@ -145,12 +145,13 @@ impl Programs {
         test_run(program, frame).unwrap_or_else(|e| panic!("BPF_PROG_TEST_RUN at {hook:?}: {e}"))
     }
 
-    fn counted(&self, verdict: Verdict) -> u64 {
+    fn verdict_count(&self, verdict: Verdict) -> u64 {
         let key = 0u32.to_ne_bytes();
         let found = self.skel.maps.elec_counters.lookup_percpu(&key, MapFlags::ANY);
         let per_cpu = found.expect("counters can be read").expect("the array has an element");
-        let at = verdict as usize * 8;
-        let count = |cpu: &Vec<u8>| u64::from_ne_bytes(cpu[at..at + 8].try_into().expect("eight bytes"));
+        let offset = verdict as usize * 8;
+        let count =
+            |cpu: &Vec<u8>| u64::from_ne_bytes(cpu[offset..offset + 8].try_into().expect("eight bytes"));
         per_cpu.iter().map(count).sum()
     }
 }
@@ -182,7 +183,7 @@ fn mapped(ip: std::net::IpAddr) -> [u8; 16] {
     }
 }
 
-/// Nanoseconds of one run, as the kernel says.
+/// Runs the program once and returns the nanoseconds that the kernel reports.
 fn test_run(program: BorrowedFd<'_>, frame: &[u8]) -> io::Result<u32> {
     let mut options = libbpf_sys::bpf_test_run_opts {
         sz: size_of::<libbpf_sys::bpf_test_run_opts>() as libbpf_sys::size_t,
@@ -196,12 +197,12 @@ fn test_run(program: BorrowedFd<'_>, frame: &[u8]) -> io::Result<u32> {
     if result < 0 { Err(io::Error::from_raw_os_error(-result)) } else { Ok(options.duration) }
 }
 
-/// What the kernel reports for one run of a program that only returns.
+/// Measures the reported duration of an empty program.
 fn clock_ns(kind: libbpf_sys::bpf_prog_type) -> io::Result<f64> {
     /// `BPF_ALU64 | BPF_MOV | BPF_K`, `BPF_JMP | BPF_EXIT`.
     const RETURN_ZERO: [u8; 2] = [0xb7, 0x95];
     let program = RETURN_ZERO.map(|code| libbpf_sys::bpf_insn { code, ..Default::default() });
-    // SAFETY: names are static strings, and the instructions are as many as is said.
+    // SAFETY: the names are static C strings, and the count matches the instruction array.
     let fd = unsafe {
         libbpf_sys::bpf_prog_load(
             kind,
@@ -216,12 +217,12 @@ fn clock_ns(kind: libbpf_sys::bpf_prog_type) -> io::Result<f64> {
     let frame = frames::foreign(64);
     let run = |_| test_run(program.as_fd(), &frame);
     let mut runs = (0..CLOCK_RUNS).map(run).collect::<io::Result<Vec<_>>>()?;
-    Ok(usual(&mut runs))
+    Ok(interquartile_mean(&mut runs))
 }
 
-/// The mean of the middle half: interrupts do not count, and the clock's coarse steps (10 ns on some machines)
-/// average out.
-fn usual(ns: &mut [u32]) -> f64 {
+/// Returns the mean of the middle half. This excludes interrupted runs and averages out the clock's
+/// granularity (10 ns on some machines).
+fn interquartile_mean(ns: &mut [u32]) -> f64 {
     ns.sort_unstable();
     let middle = &ns[ns.len() / 4..ns.len() - ns.len() / 4];
     middle.iter().map(|ns| f64::from(*ns)).sum::<f64>() / middle.len() as f64
@@ -250,8 +251,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn interrupted_runs_do_not_count() {
-        assert_eq!(usual(&mut [90, 100, 90, 100, 90, 100, 70, 50_000]), 95.0);
-        assert_eq!(usual(&mut [80]), 80.0);
+    fn interquartile_mean_ignores_outliers() {
+        assert_eq!(interquartile_mean(&mut [90, 100, 90, 100, 90, 100, 70, 50_000]), 95.0);
+        assert_eq!(interquartile_mean(&mut [80]), 80.0);
     }
 }

@@ -28,7 +28,7 @@ use self::storage::Log;
 use crate::harness::{Frontend, Process, Progress, Result, member_of};
 
 const TICK: Duration = Duration::from_millis(50);
-/// What protobuf adds to an entry's data, and to a message's entries, at most.
+/// Upper bounds on the protobuf overhead of an entry and of a message.
 const ENTRY_OVERHEAD_BYTES: usize = 16;
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
 
@@ -66,7 +66,7 @@ pub struct Member {
     proposals: Vec<Entry>,
     /// Over UDP, each proposal's `MsgAppend` must fit in a datagram.
     proposal_bytes_max: usize,
-    /// Holds the pinned log if the caller names no place for it.
+    /// Holds the pinned log if the caller gives no `pin_dir`.
     _bpf_fs: Option<BpfFs>,
 }
 
@@ -213,7 +213,7 @@ impl Member {
     }
 }
 
-/// Runs a member until its process is told to stop.
+/// Runs a member until SIGTERM or SIGINT.
 pub fn run(process: Process, network: Network) -> Result<()> {
     let Process { cluster, endpoint, dir, pin_dir, .. } = &process;
     let mut member = Member::open(network, endpoint.clone(), cluster.durability, dir, pin_dir.clone())?;

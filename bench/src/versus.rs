@@ -1,4 +1,4 @@
-//! What the comparisons with other systems share: the order of runs, the ratios and the report.
+//! Run order, ratios and reports for the comparisons with other systems.
 
 use std::path::Path;
 
@@ -16,8 +16,8 @@ pub const RATIO_COLUMNS: [&str; 5] = ["ebpf / system", "quartiles", "p50 x", "p9
 /// Reads a run's throughput, median latency, p99 latency and CPU time per request.
 pub type Metrics<R> = [fn(&R) -> f64; 4];
 
-/// The systems in the order of this repeat: nobody is always first on a machine that has just rested.
-pub fn turned<S: Clone>(systems: &[S], repeat: usize) -> Vec<S> {
+/// Returns the systems rotated by `repeat`, so that none always runs first.
+pub fn rotated<S: Clone>(systems: &[S], repeat: usize) -> Vec<S> {
     let mut order = systems.to_vec();
     order.rotate_left(repeat % systems.len().max(1));
     order
@@ -26,9 +26,9 @@ pub fn turned<S: Clone>(systems: &[S], repeat: usize) -> Vec<S> {
 /// eBPF / another system, over pairs of adjacent runs.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Ratios {
-    /// Repeats that have both.
+    /// The number of repeats with a run of both systems.
     pub pairs: usize,
-    /// Median ratio of requests a second; above 1 is better for eBPF.
+    /// Median ratio of requests per second; above 1 is better for eBPF.
     pub throughput: f64,
     /// Its quartiles.
     pub throughput_quartiles: [f64; 2],
@@ -36,7 +36,7 @@ pub struct Ratios {
     pub p50: f64,
     /// Median ratio of the 99th percentiles.
     pub p99: f64,
-    /// Median ratio of CPU a request.
+    /// Median ratio of CPU time per request.
     pub cpu: f64,
 }
 
@@ -67,18 +67,18 @@ pub fn cells<R>(runs: &[&R], metrics: Metrics<R>, ratios: Option<&Ratios>) -> im
     medians.chain(ratios.unwrap_or_default())
 }
 
-/// `--json`.
+/// The report that `--json` writes.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report<Run, Ratio> {
     /// [`SCHEMA`].
     pub schema: u32,
-    /// Where it was measured.
+    /// The machine that ran the benchmark.
     pub host: Host,
-    /// What a reader of the figures must know.
+    /// Caveats about the results.
     pub notes: Vec<String>,
     /// Every run, in the order in which they ran.
     pub runs: Vec<Run>,
-    /// Over the runs.
+    /// The ratios of eBPF to each other system.
     pub ratios: Vec<Ratio>,
 }
 

@@ -1,18 +1,18 @@
-//! `scripts/bench --visits`: writes of a replicated service whose members all live in this process, beside openraft.
+//! `scripts/bench --visits`: compares the writes of Electrode and openraft, with all members in this process.
 //!
 //! | system | what it is |
 //! |---|---|
 //! | `ebpf` `udp` | [`electrode_replica::Node`], a thread each, with kernel programs and without (`visits/nodes.rs`) |
-//! | `openraft` | that library, its members joined by TCP (`visits/raft.rs`, feature `openraft`) |
+//! | `openraft` | openraft over TCP (`visits/raft.rs`, feature `openraft`) |
 //! | `openraft-memory` | the same members, which call each other's functions: there is no network |
 //!
-//! The service is that of the tutorial: [`Visits`]. Each member has a virtual host of its own, except where there is no network.
-//! Writers are tasks of one tokio runtime with a thread for each CPU, as a program with `#[tokio::main]` has it; openraft's
-//! members run on the same runtime. A writer writes again as soon as it has its answer.
+//! The service is the tutorial's [`Visits`]. Each member has its own virtual host, except in
+//! `openraft-memory`. The closed-loop writers are tasks on a multi-threaded tokio runtime, as under
+//! `#[tokio::main]`. openraft's members share that runtime.
 //!
-//! Every answer is checked ([`ledger`]), and every member's state at the end.
+//! Every response is checked ([`history`]), as is every member's final state.
 
-pub mod ledger;
+pub mod history;
 mod load;
 mod nodes;
 #[cfg(feature = "openraft")]
@@ -29,21 +29,21 @@ use electrode_replica::{App, At, OpenError};
 use paxos_demo::stop::Stop;
 use serde::{Deserialize, Serialize};
 
-use self::ledger::Ledger;
+use self::history::History;
 use self::report::Run;
 
-/// How often each page was visited: a write counts one visit and answers how many there are.
+/// Visit counts by page. A write increments a count and returns it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Visits(BTreeMap<String, u64>);
 
 impl Visits {
     fn visit(&mut self, page: String) -> u64 {
-        let seen = self.0.entry(page).or_default();
-        *seen += 1;
-        *seen
+        let count = self.0.entry(page).or_default();
+        *count += 1;
+        *count
     }
 
-    fn of(&self, page: &str) -> u64 {
+    fn count(&self, page: &str) -> u64 {
         self.0.get(page).copied().unwrap_or(0)
     }
 }
@@ -58,20 +58,20 @@ impl App for Visits {
     }
 
     fn read(&self, page: String) -> u64 {
-        self.of(&page)
+        self.count(&page)
     }
 }
 
-/// A running group, and the member at which it is written.
+/// A running group, with one member that receives the writes.
 trait Service: Send + Sync + 'static {
     /// Counts a visit.
     fn write(&self, page: String) -> impl Future<Output = Result<u64, String>> + Send;
 
-    /// What one member counts by now, whatever the others do.
+    /// Reads a page's count from one member's local state.
     fn count(&self, member: usize, page: &str) -> impl Future<Output = Result<u64, String>> + Send;
 }
 
-/// What is compared.
+/// A system under comparison.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum System {
@@ -86,7 +86,7 @@ pub enum System {
 }
 
 impl System {
-    /// The word on the command line and in reports.
+    /// Returns the name used on the command line and in reports.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Ebpf => "ebpf",
@@ -96,17 +96,19 @@ impl System {
         }
     }
 
-    /// Why it cannot be measured in this way.
-    pub fn obstacle(self, at: Place) -> Option<&'static str> {
+    /// Returns the reason if the system cannot be measured with writes to this node.
+    pub fn unavailable_reason(self, at: WriteTarget) -> Option<&'static str> {
         match self {
             Self::Ebpf | Self::Udp => None,
             _ if !cfg!(feature = "openraft") => Some("this was built without the feature `openraft`"),
-            _ if at == Place::Follower => Some("its followers do not forward writes; the application has to"),
+            _ if at == WriteTarget::Follower => {
+                Some("its followers do not forward writes; the application has to")
+            }
             _ => None,
         }
     }
 
-    /// What a reader of its figures must know.
+    /// Returns the caveats to print with the system's results.
     pub fn note(self) -> Option<&'static str> {
         match self {
             Self::Ebpf | Self::Udp => None,
@@ -122,10 +124,10 @@ impl System {
     }
 }
 
-/// At whose node the writers are.
+/// The node to which the writers submit commands.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Place {
+pub enum WriteTarget {
     /// The leader.
     #[default]
     Leader,
@@ -133,71 +135,70 @@ pub enum Place {
     Follower,
 }
 
-/// One run.
+/// The parameters of one run.
 #[derive(Copy, Clone, Debug)]
 pub struct Spec {
-    /// Of what.
+    /// The system to measure.
     pub system: System,
     /// Members of the group.
     pub members: usize,
-    /// Tasks that write.
+    /// Writer tasks.
     pub writers: usize,
-    /// Where.
-    pub at: Place,
+    /// The node that receives the writes.
+    pub at: WriteTarget,
     /// Length of the measured window.
     pub seconds: f64,
     /// Number of the repeat, from 0.
     pub repeat: usize,
 }
 
-/// A run and what its answers were.
+/// The results and responses of one run.
 #[derive(Debug)]
 pub struct Measured {
-    /// The figures.
+    /// The measurements.
     pub run: Run,
-    /// All answers.
-    pub ledger: Ledger,
+    /// All responses.
+    pub history: History,
 }
 
-/// Why a run could not be made.
+/// An error that aborts a run.
 #[derive(Debug, thiserror::Error)]
 pub enum VisitsError {
-    /// No virtual hosts.
+    /// The virtual hosts could not be set up.
     #[error(transparent)]
     Fabric(#[from] FabricError),
-    /// One of our nodes does not start.
+    /// An Electrode node failed to start.
     #[error("member {id}: {source}")]
     Open {
-        /// Which.
+        /// The member's ID.
         id: usize,
-        /// Why.
+        /// The underlying error.
         source: OpenError,
     },
     /// The group does not serve.
     #[error("{} is unavailable: {reason}", system.as_str())]
     NotReady {
-        /// Of which system.
+        /// The affected system.
         system: System,
-        /// What it says.
+        /// Its error message.
         reason: String,
     },
-    /// The system refused something.
+    /// A system call failed.
     #[error("cannot {action}: {source}")]
     System {
-        /// What was tried.
+        /// The failed action.
         action: &'static str,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The user does not want it any more.
+    /// A signal interrupted the run.
     #[error("interrupted; all temporary resources were removed")]
     Interrupted,
 }
 
-/// How long what is left of a run may take to end.
-const END_TIMEOUT: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Starts a group, writes, checks every answer and every member, and removes it.
+/// Starts a group, runs the writers, and checks every response and every member.
 pub fn measure(spec: &Spec, stop: &Stop) -> Result<Measured, VisitsError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -212,9 +213,9 @@ pub fn measure(spec: &Spec, stop: &Stop) -> Result<Measured, VisitsError> {
             raft::start(spec, &runtime).and_then(|group| load::run(&runtime, group, spec, stop))
         }
         #[cfg(not(feature = "openraft"))]
-        System::Openraft | System::OpenraftMemory => unreachable!("it has an obstacle"),
+        System::Openraft | System::OpenraftMemory => unreachable!("unavailable systems are skipped"),
     };
-    // Tasks that still wait for something end here, and with them the last sockets.
-    runtime.shutdown_timeout(END_TIMEOUT);
+    // This cancels the remaining tasks and closes their sockets.
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     measured
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Leader: a client's question, or a row of them, is answered from a table that user space keeps right
- * (rule L14), in its own packet. Follower: a write is told so who leads. Whatever is not in the table, or comes from
- * somebody whom user space does not know yet, goes on as it came.
+ * The kernel read cache (L14), which user space fills and invalidates. A leader rewrites a client's query or read
+ * batch into its response, and a follower rewrites a write into a redirect. Misses, and packets from clients that
+ * are not on the allowlist, are passed on unmodified.
  */
 #ifndef ELEC_ANSWER_H
 #define ELEC_ANSWER_H
@@ -10,7 +10,7 @@
 #include "reply.h"
 #include "words.h"
 
-/* Where the times of callers have their unit: 2^32 ns, 4.3 s. A caller is known for one of them, or two. */
+/* Allowlist timestamps count in units of 2^32 ns, or 4.3 s. An entry is valid for one to two units. */
 #define ELEC_CALLER_SHIFT 32
 #define ELEC_CALLER_TIME 0xffffffull
 
@@ -21,13 +21,13 @@ static __always_inline __u64 elec_mix(__u64 hash, __u64 word)
 	return hash ^ hash >> 32;
 }
 
-/* Unlike the clock of the gate it goes on while the machine sleeps, as those of the others do. */
+/* Includes time in suspend, because the other members' clocks keep running. */
 static __always_inline __u64 elec_boot_now(struct elec_control *c)
 {
 	return elec_params.virtual_clock ? c->virtual_now_ns : bpf_ktime_get_boot_ns();
 }
 
-/* Whether user space heard this caller lately: what a firewall keeps from the socket is to get no answer here. */
+/* Returns whether this client recently reached user space, so that the cache does not bypass a firewall. */
 static __always_inline bool elec_is_known(struct elec_frame *f, __u64 now)
 {
 	const __u32 *addr = (const __u32 *)&f->l3.v6.saddr;
@@ -51,9 +51,9 @@ static __always_inline bool elec_is_known(struct elec_frame *f, __u64 now)
 }
 
 /*
- * What follows are functions of their own, with loops, as in auth.h: together the verifier would look at the end of one
- * loop for each end of the loop before it. They work on the scratch. A question begins at word `at` of what was asked,
- * and is `words` long with what stands before it.
+ * Each loop below is a global function, as in auth.h. If they were inlined, the verifier would check each loop once
+ * per exit of the previous one. A query starts at word `at` of the scratch request, and has `words` words including
+ * its header.
  */
 
 static __always_inline struct elec_scratch *elec_scratch_get(void)
@@ -63,7 +63,7 @@ static __always_inline struct elec_scratch *elec_scratch_get(void)
 	return bpf_map_lookup_elem(&elec_scratch, &zero);
 }
 
-/* Whether this place holds the answer to the question. */
+/* Returns whether the slot holds this query. */
 __noinline int elec_is_answer(__u32 place, __u32 at, __u32 words, __u64 hash)
 {
 	struct elec_answer *a = bpf_map_lookup_elem(&elec_answers, &place);
@@ -86,9 +86,8 @@ __noinline int elec_is_answer(__u32 place, __u32 at, __u32 words, __u64 hash)
 }
 
 /*
- * Copies the answer that begins with word `from` of its place into the payload, if it ends within `room` words: its
- * `about` to word `to`, its own bytes behind that, and its view to where an `elec_told` has it. Returns its length with
- * an `elec_told`.
+ * Copies the response at word `from` of the slot to the scratch payload: its descriptor and body to word `to`, and
+ * its view to the response header. Returns its length including a header, or 0 if it would end after `room` words.
  */
 __noinline int elec_copy_answer(__u32 place, __u32 from, __u32 to, __u32 room)
 {
@@ -118,7 +117,6 @@ __noinline int elec_copy_answer(__u32 place, __u32 from, __u32 to, __u32 room)
 	return bytes;
 }
 
-/* The hash of the question. */
 __noinline __u64 elec_hash_question(__u32 at, __u32 words)
 {
 	struct elec_scratch *scratch = elec_scratch_get();
@@ -136,7 +134,7 @@ __noinline __u64 elec_hash_question(__u32 at, __u32 words)
 	return hash;
 }
 
-/* As elec_copy_answer, for the question; 0 if there is no answer, or none that is whole: the payload may hold anything. */
+/* Looks up a query and copies its response. Returns 0 on a miss or a torn read, and may then leave garbage. */
 __noinline int elec_find_answer(__u32 at, __u32 words, __u32 to, __u32 room)
 {
 	struct elec_scratch *scratch = elec_scratch_get();
@@ -152,7 +150,7 @@ __noinline int elec_find_answer(__u32 at, __u32 words, __u32 to, __u32 room)
 	if (ask->request >> 62 != ELEC_ASK_MARK || ELEC_ASK_COPY(ask->about) > 1)
 		return 0;
 	hash = elec_hash_question(at, words);
-	/* Two places where it may be. */
+	/* There are two candidate slots. */
 	place = hash & (elec_params.answers - 1);
 	if (!elec_is_answer(place, at, words, hash)) {
 		place = hash >> 32 & (elec_params.answers - 1);
@@ -163,11 +161,11 @@ __noinline int elec_find_answer(__u32 at, __u32 words, __u32 to, __u32 room)
 	if (!a)
 		return 0;
 	version = elec_load(&a->version);
-	/* Once more: now it is of this version. */
+	/* Compare again under the seqlock. */
 	if (version & 1 || !elec_is_answer(place, at, words, hash))
 		return 0;
 	bytes = elec_copy_answer(place, words - ELEC_ASK_WORDS + 1, to, room);
-	/* Written meanwhile: what was read may be half of one answer and half of another. */
+	/* A concurrent write may have torn the copy. */
 	if (elec_load(&a->version) != version)
 		return 0;
 	if (bytes && !a->used)
@@ -175,7 +173,7 @@ __noinline int elec_find_answer(__u32 at, __u32 words, __u32 to, __u32 room)
 	return bytes;
 }
 
-/* The answers to a row whose message has `room` whole words: all of them, or none. Returns their length with an `elec_told`. */
+/* Looks up all queries of a batch of `room` words. Returns the length of the response, or 0 if any misses. */
 __noinline int elec_find_answers(__u32 room)
 {
 	struct elec_scratch *scratch = elec_scratch_get();
@@ -203,7 +201,6 @@ __noinline int elec_find_answers(__u32 room)
 	return 0;
 }
 
-/* Whether a message is for this replica's table, by what it begins with. */
 static __always_inline bool elec_is_for_table(const struct elec_ask *ask, bool leads)
 {
 	__u64 mark = ask->request >> 62;
@@ -214,8 +211,8 @@ static __always_inline bool elec_is_for_table(const struct elec_ask *ask, bool l
 }
 
 /*
- * Makes the payload the answer to what was asked, a message of `n` bytes. Returns its length, or 0. Inlined, for 6.1
- * counts every call as 32 bytes of stack at least, and the calls that lead through here take all 512.
+ * Builds the response to a request of `n` bytes in the scratch payload. Returns its length, or 0. Inlined, because
+ * Linux 6.1 charges at least 32 bytes of stack per call, and this call chain already uses all 512.
  */
 static __always_inline int elec_tell(__u32 n)
 {
@@ -240,7 +237,7 @@ static __always_inline int elec_tell(__u32 n)
 		bytes = elec_find_answers(n / 8);
 		told->about = ELEC_ROW_TOLD(ask->about);
 	} else {
-		/* Its own bytes are to follow the `elec_told`, in whose last word its `about` stands until it is moved. */
+		/* The body must follow the header, so the descriptor lands in the header's last word and is moved. */
 		bytes = elec_find_answer(0, words, ELEC_TOLD_WORDS - 1, ELEC_ANSWER_WORDS);
 		told->about = told->request;
 	}
@@ -249,7 +246,7 @@ static __always_inline int elec_tell(__u32 n)
 	return bytes;
 }
 
-/* A message of a client, whose checksum the stack has yet to verify. */
+/* Tries to serve a message from the cache. Its checksum has not been verified yet. */
 static __always_inline int elec_answer(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c)
 {
 	const __u32 payload = elec_l4_off() + ELEC_L4_BYTES;
@@ -264,11 +261,11 @@ static __always_inline int elec_answer(void *ctx, bool xdp, struct elec_frame *f
 	state = elec_state_of(elec_load(&c->gate));
 	if ((state != ELEC_STATE_LEAD && state != ELEC_STATE_FOLLOW) || *(volatile __u64 *)&c->protects)
 		return ELEC_PASS_MESSAGE;
-	/* L14: the clock first, then the table. */
+	/* L14: check the lease before reading the cache. */
 	now = elec_boot_now(c);
 	if (now >= elec_load(&c->answer_until_ns))
 		return ELEC_PASS_MESSAGE;
-	/* A write at the leader is spared the rest. */
+	/* Read only the header first, so that writes at the leader cost little. */
 	scratch = elec_scratch_get();
 	if (!scratch || elec_read(ctx, xdp, payload, scratch->asked, sizeof(struct elec_ask)) ||
 	    !elec_is_for_table((struct elec_ask *)scratch->asked, state == ELEC_STATE_LEAD))

@@ -1,10 +1,9 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Authentication (F4): a SipHash-2-4 tag over the header without its last field and the payload, checked before
- * anything is believed, made for each ack. Where the group has no keys none of this is left in the program.
+ * Authentication (F4): a SipHash-2-4 tag over the header, except its last field, and the payload. It is verified
+ * before any state changes, and computed for each ack. Without keys, the verifier prunes all of this.
  *
- * 2-4 and not 1-3, for this is a message authentication code against somebody who tries. Written out, for no
- * helper computes it; electrode/src/auth/tag.rs is the same with a library.
+ * No BPF helper computes SipHash. electrode/src/auth/tag.rs is the user-space version, and explains the choice.
  */
 #ifndef ELEC_AUTH_H
 #define ELEC_AUTH_H
@@ -46,9 +45,8 @@ static __always_inline void elec_sip_word(struct elec_sip *s, __u64 word)
 }
 
 /*
- * The tag of a header and of the payload in the scratch, behind which there are zeros up to a whole word.
- * Returns 0 if it could be made. A function of its own, which the verifier checks once for any payload; inlined
- * it would be gone through for every way that leads to it, and once more for the ack.
+ * Computes the tag of a header and the scratch payload, which must be zero-padded to a whole word. Returns 0 on
+ * success. It is a global function so that the verifier checks it once, instead of once per path and call.
  */
 __noinline int elec_make_tag(struct elec_hdr *h, struct elec_seal *seal)
 {
@@ -80,7 +78,7 @@ __noinline int elec_make_tag(struct elec_hdr *h, struct elec_seal *seal)
 			break;
 		elec_sip_word(&s, word[i]);
 	}
-	/* The last word holds what is left, and the length of all. */
+	/* The last word holds the remaining bytes and the total length. */
 	elec_sip_word(&s, (__u64)(ELEC_TAGGED_BYTES + n) << 56 | (n & 7 ? word[elec_between(0, n / 8, ELEC_JUMBO_BYTES_MAX / 8)] : 0));
 	s.v2 ^= 0xff;
 	for (int i = 0; i < 4; i++)
@@ -90,10 +88,9 @@ __noinline int elec_make_tag(struct elec_hdr *h, struct elec_seal *seal)
 }
 
 /*
- * The payload whose tag was right, from the scratch into a slot of the log: not from the packet once more, for its
- * sender may still be able to write there (a frame in a ring that it keeps mapped, on a virtual cable of this
- * machine). A function of its own as above, and a loop, for no helper copies
- * from one map's memory to another's that a locked-down kernel allows. Returns 0 if it could be done.
+ * Copies the authenticated payload from the scratch buffer to a log slot, and returns 0 on success. Reading the packet
+ * again would be unsafe: a local sender with a mapped packet ring can still modify it. This is a loop because a
+ * locked-down kernel allows no helper that copies between maps.
  */
 __noinline int elec_fill_from_scratch(__u32 index, __u32 n)
 {
@@ -108,7 +105,7 @@ __noinline int elec_fill_from_scratch(__u32 index, __u32 n)
 		return -1;
 	from = (__u64 *)scratch->payload;
 	to = (__u64 *)slot->payload;
-	/* The last bytes first: behind the loop the verifier would look at them once for each length. */
+	/* Copy the partial word first. After the loop, the verifier would check it once per length. */
 	if (n & 7) {
 		rest = (1ull << 8 * (n & 7)) - 1;
 		to[words] = (to[words] & ~rest) | (from[words] & rest);
@@ -122,8 +119,8 @@ __noinline int elec_fill_from_scratch(__u32 index, __u32 n)
 }
 
 /*
- * F4: whether what comes in a member's name was made by one, for us. Returns -1 if so, else the verdict. The key
- * is kept for the ack. The caller has seen that the payload is no longer than `elec_room`.
+ * Verifies a member's packet (F4), and keeps the key for the ack. Returns -1 if the packet is authentic and targets
+ * this member, else the verdict. The payload must not exceed `elec_room`.
  */
 static __always_inline int elec_admit_tag(void *ctx, bool xdp, struct elec_frame *f)
 {
@@ -141,7 +138,7 @@ static __always_inline int elec_admit_tag(void *ctx, bool xdp, struct elec_frame
 	if (!keys)
 		return ELEC_DROP_KEY;
 	key = h->flags & ELEC_FLAG_KEY_1 ? &keys->key[1] : &keys->key[0];
-	/* Written only while invalid, and published after (a grace period lies between). */
+	/* User space waits for a grace period between invalidating and overwriting a key. */
 	if (!elec_load(&key->valid))
 		return ELEC_DROP_KEY;
 	f->seal.k0 = *(volatile __u64 *)&key->k0;
@@ -162,7 +159,7 @@ static __always_inline int elec_admit_tag(void *ctx, bool xdp, struct elec_frame
 	return -1;
 }
 
-/* The tag of an ack, with the key of the Prepare that it answers. */
+/* Returns the tag for an ack, made with the key of its Prepare. */
 static __always_inline __u64 elec_ack_tag(struct elec_frame *f)
 {
 	if (!elec_params.authenticated || elec_make_tag(&f->l4.hdr, &f->seal))

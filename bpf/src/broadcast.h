@@ -1,11 +1,10 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Leader, TC egress: one carrier in, one copy a peer out (paper section 4.1; rule L7).
+ * Leader, TC egress: turns a broadcast template into one copy per peer (paper section 4.1; rule L7).
  *
- * The carrier is a datagram of the endpoint's own socket to a multicast address, which needs no neighbour
- * resolution and so depends on no peer. Each copy gets its peer's addresses and goes out as a clone; the
- * carrier itself becomes the last copy. Copies pass this hook again: they are unicast, so no carriers.
- * Nothing that other software sends is one, for only our socket has the cookie.
+ * A template is a datagram from the endpoint's socket, identified by its cookie, to a multicast address. It thus needs
+ * no neighbour resolution and depends on no peer. Each copy is a clone with the peer's addresses, and the template
+ * itself becomes the last copy. Copies pass this hook again, and are ignored because they are unicast.
  */
 #ifndef ELEC_BROADCAST_H
 #define ELEC_BROADCAST_H
@@ -14,8 +13,8 @@
 #include "words.h"
 
 /*
- * Every packet that leaves meets this, each copy and each ack too, so it looks at the packet in place. What
- * our socket sends has its headers in the linear part.
+ * This runs on every outgoing packet, so it reads the packet in place. Our socket's packets have their headers in
+ * the linear part.
  */
 static __always_inline bool elec_is_carrier(struct __sk_buff *skb)
 {
@@ -40,18 +39,18 @@ static __always_inline bool elec_is_carrier(struct __sk_buff *skb)
 	return bpf_get_socket_cookie(skb) == elec_params.socket_cookie;
 }
 
-/* A carrier on its way to its peers. */
+/* The state of a broadcast in progress. */
 struct elec_carrier {
-	struct elec_member at; /* whom it is addressed to now */
+	struct elec_member at; /* the packet's current destination */
 	__u64 view;
 	__u64 last;
-	__u32 targets; /* who waits for a copy */
+	__u32 targets; /* the peers that still need a copy */
 	__u8 kind;
-	__u8 broken; /* it cannot be addressed any more */
-	__u16 datagrams; /* several in a train, which the device cuts apart */
+	__u8 broken; /* rewriting the destination has failed */
+	__u16 datagrams; /* more than one in a GSO batch */
 };
 
-/* A member that the carrier does not reach is remembered in its (first) round: user space sends again (L6, L7). */
+/* Records a failed copy in the template's first round, so that user space resends it (L6, L7). */
 static __always_inline void elec_missed(const struct elec_carrier *carrier, __u32 peer, enum elec_verdict why)
 {
 	__u32 index = carrier->last & (elec_params.window - 1);
@@ -63,7 +62,7 @@ static __always_inline void elec_missed(const struct elec_carrier *carrier, __u3
 		__sync_fetch_and_or(&round->missed, 1u << (peer & 31));
 }
 
-/* Addresses, port, MAC and both checksums for one peer. */
+/* Rewrites the destination's IP address, port and MAC address, and both checksums. */
 static __always_inline long elec_readdress(struct __sk_buff *skb, const struct elec_member *from,
 					   const struct elec_member *to, __u64 hop)
 {
@@ -122,11 +121,10 @@ static __always_inline long elec_readdress(struct __sk_buff *skb, const struct e
 }
 
 /*
- * A copy for one member, if it is a target. Returns 1 if the packet itself is now that copy, which is how the
- * last one leaves, else 0.
+ * Sends a copy to one member, if it is a target. Returns 1 if the packet itself has become the last copy, else 0.
  *
- * A function of its own, which the verifier checks once for any carrier and any member. Inlined in the loop
- * its ways multiply with every member: 9 took 670,000 instructions and 12 were refused.
+ * It is a global function so that the verifier checks it once. Inlined, its paths multiply with every member:
+ * 9 members took 670,000 instructions, and 12 were rejected.
  */
 __noinline int elec_copy(struct __sk_buff *skb, struct elec_carrier *carrier, __u32 peer)
 {
@@ -175,7 +173,7 @@ static __always_inline int elec_broadcast(struct __sk_buff *skb)
 		return TC_ACT_UNSPEC;
 	carrier.datagrams = skb->gso_segs ?: 1;
 	elec_count_many(ELEC_CARRIER, carrier.datagrams);
-	/* Two threads may send carriers. */
+	/* Atomic, because the TX thread also sends templates. */
 	if (control)
 		__sync_fetch_and_add(&control->carriers, carrier.datagrams);
 	if (bpf_skb_load_bytes(skb, elec_l4_off(), &l4, sizeof(l4)) || l4.hdr.magic != ELEC_MAGIC) {
@@ -196,7 +194,7 @@ static __always_inline int elec_broadcast(struct __sk_buff *skb)
 	for (__u32 peer = 0; peer < ELEC_MEMBERS_MAX && peer < n; peer++)
 		if (elec_copy(skb, &carrier, peer))
 			return TC_ACT_UNSPEC;
-	/* Nobody is left, and the last copy was not this packet: nothing of ours leaves as multicast (L7). */
+	/* The packet did not become the last copy. A template must never be sent as multicast (L7). */
 	return TC_ACT_SHOT;
 }
 

@@ -1,14 +1,13 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
 /*
- * Electrode's kernel programs, in the order in which a packet meets them:
+ * The entry points of Electrode's kernel programs:
  *
- *   elec_tx       TC egress, leader: a carrier becomes one copy a peer        broadcast.h
+ *   elec_tx       TC egress: copies a broadcast template to each peer         broadcast.h
  *                 long messages get departure times                           pace.h
  *   elec_rx_tc    TC ingress  } the same logic at two hooks: a follower's     ingress.h
- *   elec_rx_xdp   XDP         } log and ack, a leader's votes and answers
+ *   elec_rx_xdp   XDP         } log and ack, a leader's votes and read cache
  *
- * Only entry points live here. What the kernel may do, and when, is ruled by F1-F12 and L1-L7; the rule
- * stands beside the line that keeps it. One object serves one endpoint; several may share an interface.
+ * IDs such as F7 refer to paper-notes/rules.md. One object serves one endpoint; several may share an interface.
  */
 #include "maps.h"
 #include "broadcast.h"
@@ -33,12 +32,12 @@ int elec_rx_tc(struct __sk_buff *skb)
 	case ELEC_GO_REPLY:
 		return bpf_redirect(skb->ifindex, 0);
 	default:
-		/* TCX_NEXT: other people's programs still get their turn. */
+		/* TCX_NEXT, so that other programs still run. */
 		return TC_ACT_UNSPEC;
 	}
 }
 
-/* With frags: a driver hands a jumbo frame over in several pages, and refuses programs that do not say so. */
+/* Drivers split a jumbo frame across pages, and reject programs that do not declare support for frags. */
 SEC("xdp.frags")
 int elec_rx_xdp(struct xdp_md *xdp)
 {

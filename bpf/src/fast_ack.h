@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Follower: a Prepare goes into the log and comes back as an ack (rules F5 to F10). The gate is open in
- * state Follow, view and source have been checked, `gate` is the word that was loaded first (F0).
+ * Follower: logs a Prepare and rewrites it into an ack (rules F5 to F10). The caller has checked the view and
+ * source. `gate` is the word that it loaded before those checks (F0), in state Follow.
  */
 #ifndef ELEC_FAST_ACK_H
 #define ELEC_FAST_ACK_H
@@ -10,9 +10,8 @@
 #include "words.h"
 
 /*
- * U9 and F10: what every valid packet of the view's leader tells, whatever becomes of it. A sign of life is only
- * what nobody can have kept: a Prepare beyond all ops that were heard of, a Commit that counts higher than all
- * before it. Otherwise whoever sends old packets again keeps the view of a dead leader alive.
+ * Records the heartbeat (U9) and commit number (F10) of a valid packet from the leader. Only a new highest op or
+ * sequence number counts as a heartbeat. Otherwise, replayed packets could keep a dead leader's view alive.
  */
 static __always_inline void elec_note_leader(struct elec_control *c, __u64 gate, struct elec_hdr *h)
 {
@@ -21,14 +20,14 @@ static __always_inline void elec_note_leader(struct elec_control *c, __u64 gate,
 
 	if (elec_raise(counts ? &c->heard_count : &c->heard_op, epoch, counts ? h->round_tag : h->last) == 1)
 		c->last_leader_ns = elec_now(c);
-	/* An opening of another epoch meanwhile must not see this one's commit come back. */
+	/* If the gate has reopened, this epoch's commit number must not overwrite the reset word. */
 	if (elec_epoch_of(elec_load(&c->gate)) != epoch)
 		return;
 	if (elec_raise(&c->commit, epoch, commit) == 1 && elec_take_bell(&c->ring_at_commit, commit))
 		elec_ring(commit);
 }
 
-/* F12: the packet can become the ack of its last datagram only. */
+/* F12: only the last datagram of a GSO batch can be acknowledged, because the ack replaces the packet. */
 static __always_inline int elec_ack(void *ctx, bool xdp, struct elec_frame *f, int verdict)
 {
 	if (f->behind)
@@ -43,20 +42,20 @@ static __always_inline int elec_repeat(void *ctx, bool xdp, struct elec_frame *f
 		__u64 durable = c->durable;
 
 		if (elec_epoch_of(durable) != elec_epoch_of(gate) || f->l4.hdr.last > elec_op_of(durable)) {
-			/* F8: the leader is waiting for user space's ack, wherever the doorbell stands. */
+			/* F8: the leader is waiting for user space's ack, so ignore the doorbell's threshold. */
 			if (elec_take_bell(&c->ring_at_op, ~0ull))
 				elec_ring(f->l4.hdr.last);
 			return ELEC_DROP_NOT_DURABLE;
 		}
 	}
-	/* F0: a compare-and-swap is no critical section; the gate may have closed since. */
+	/* F0: a duplicate takes no lock, so the gate may have changed since the checks. */
 	gate ^= elec_load(&c->gate);
 	if (elec_state_of(gate) || elec_epoch_of(gate))
 		return ELEC_PASS_RACED;
 	return elec_ack(ctx, xdp, f, ELEC_TX_ACK_REPEATED);
 }
 
-/* Lets go of the log without publishing; the state may have changed under us, so only the bit goes. */
+/* Releases the log without publishing. User space may have changed the other bits. */
 static __always_inline void elec_clear_busy(struct elec_control *c)
 {
 	__u64 was = __sync_fetch_and_and(&c->gate, ~ELEC_BUSY);
@@ -65,14 +64,14 @@ static __always_inline void elec_clear_busy(struct elec_control *c)
 	asm volatile("" : : "r"(was));
 }
 
-/* The payload into its slot; with keys, the very bytes that the tag was made of (F4). */
+/* Copies the payload to its slot. With keys, it copies exactly the authenticated bytes (F4). */
 static __always_inline long elec_fill(void *ctx, bool xdp, __u32 at, struct elec_slot *slot, __u32 index, __u32 n)
 {
 	__u64 bytes = n, most = elec_params.slot_payload_bytes;
 
 	if (elec_params.authenticated)
 		return elec_fill_from_scratch(index, n);
-	/* The caller has seen that it fits. 6.1 has forgotten by now, and a slot may be shorter than the longest. */
+	/* The caller has checked the length, but the verifier of Linux 6.1 has lost that bound. */
 	asm volatile("if %0 <= %1 goto +1\n\t%0 = %1" : "+r"(bytes) : "r"(most));
 	return elec_read(ctx, xdp, at, slot->payload, elec_between(1, bytes, ELEC_JUMBO_BYTES_MAX));
 }
@@ -85,7 +84,7 @@ static __always_inline int elec_prepare(void *ctx, bool xdp, struct elec_frame *
 	__u32 index, n = h->payload_bytes;
 	struct elec_slot *slot;
 
-	/* F7: the log belongs to another CPU for the time of one copy. */
+	/* F7: another CPU holds the busy bit only for one copy, so spin briefly. */
 	for (int i = 0; i < ELEC_BUSY_TRIES && gate & ELEC_BUSY; i++) {
 		__u64 now = elec_load(&c->gate);
 
@@ -106,13 +105,13 @@ static __always_inline int elec_prepare(void *ctx, bool xdp, struct elec_frame *
 	slot = bpf_map_lookup_elem(&elec_slots, &index);
 	if (!slot)
 		return ELEC_PASS_LOG_FULL;
-	/* F6: slots of older epochs have been drained; in this one user space says what it has. */
+	/* F6: slots of older epochs have been drained. Those of this epoch must be released first. */
 	if (slot->epoch == epoch && slot->last > elec_load(&c->released))
 		return ELEC_PASS_LOG_FULL;
 	if (gate & ELEC_BUSY || elec_swap(&c->gate, gate, gate | ELEC_BUSY) != gate)
 		return ELEC_PASS_BUSY;
 
-	/* F7: body and header first, the tail last; nothing is acked that is not there (A1). */
+	/* F7: fill the slot before advancing the tail, so that every acknowledged op can be drained (A1). */
 	if (n && elec_fill(ctx, xdp, f->payload_at, slot, index, n)) {
 		elec_clear_busy(c);
 		return ELEC_PASS_MALFORMED;

@@ -1,16 +1,16 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
 /*
- * Faults on the cables of a test fabric (electrode's feature `fabric`), for kernels without netem. Nothing of
- * an endpoint is in here, and no endpoint loads it.
+ * Fault injection on the links of a test fabric (electrode's feature `fabric`), for kernels without netem.
+ * Endpoints never load this object.
  *
  *   host i --- port i [ingress] bridge [egress: elec_fault] port j --- host j
  *                                           |         ^
- *                              held back    v         |  let go
+ *                                delayed    v         |  released
  *                                         hold0 [ingress: elec_fault_release]
  *                                           |         ^
- *                                         hold1: a thread of user space keeps frames for a while
+ *                                         hold1: a user-space thread delays the frames
  *
- * Hosts are known by their hardware addresses, which the fabric numbers.
+ * Hosts are identified by their MAC addresses, which the fabric assigns.
  */
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
@@ -20,10 +20,10 @@
 
 #define FAULT_HOSTS 64
 
-/* A frame that has been through this already; cables take marks off. */
+/* Marks a frame that this program has already processed. Crossing a veth clears the mark. */
 #define FAULT_MARK 0x76f4a017
 
-/* What happens from one host to another. Chances are of 2^32. */
+/* The faults from one host to another. Probabilities are fractions of 2^32. */
 struct fault_link {
 	__u32 cut;
 	__u32 loss;
@@ -38,7 +38,7 @@ struct {
 	__type(value, struct fault_link);
 } fault_links SEC(".maps");
 
-/* Interface number of the port to each host, and the other way round. */
+/* The ifindex of each host's port, and the reverse mapping. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(max_entries, FAULT_HOSTS);
@@ -70,7 +70,7 @@ struct {
 	__type(value, __u64);
 } fault_counts SEC(".maps");
 
-/* Where frames are held back; zero: nowhere. */
+/* The ifindex to which delayed frames are redirected; zero disables delays. */
 const volatile __u32 fault_hold;
 
 static __always_inline void count(__u32 what)
@@ -86,7 +86,7 @@ static __always_inline bool chance(__u32 of)
 	return of && (of == ~0U || bpf_get_prandom_u32() < of);
 }
 
-/* Number of the host with this hardware address, as the fabric gives them out (fabric/build.rs). */
+/* Returns the index of the host with this MAC address (see fabric/build.rs). */
 static __always_inline __u32 host_of(const __u8 *mac)
 {
 	__u32 number = mac[4] << 8 | mac[5];
@@ -117,7 +117,7 @@ int elec_fault(struct __sk_buff *skb)
 	if (from >= FAULT_HOSTS || *to >= FAULT_HOSTS)
 		return TC_ACT_UNSPEC;
 	to_one = !(eth->h_dest[0] & 1);
-	/* The bridge sends what is for a host that it does not know yet to all. */
+	/* The bridge floods frames for hosts that it has not learned yet. */
 	if (to_one && host_of(eth->h_dest) != *to)
 		return TC_ACT_UNSPEC;
 	key = from * FAULT_HOSTS + *to;
@@ -132,7 +132,7 @@ int elec_fault(struct __sk_buff *skb)
 		count(FAULT_LOST);
 		return TC_ACT_SHOT;
 	}
-	/* Whoever lets a frame go knows where to by its address: what goes to all is not held. */
+	/* Released frames are routed by their destination, so multicast frames cannot be delayed. */
 	holdable = fault_hold && to_one;
 	if (chance(link->duplication)) {
 		bool late = holdable && chance(link->delay);

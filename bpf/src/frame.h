@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Taking a frame apart, for both hooks: headers are copied to the stack, the packet stays as it is (C7),
- * and a reply is built from the same copies (reply.h). Each byte of a header is read once: whoever sent a packet
- * from memory that it can still write could otherwise change what has been checked.
+ * Frame parsing for both hooks. Headers are copied to the stack, and the packet stays unmodified (C7). Replies are
+ * built from the same copies (reply.h). Each header byte is read once, because a local sender may still be able to
+ * modify the packet after it has been checked.
  */
 #ifndef ELEC_FRAME_H
 #define ELEC_FRAME_H
@@ -36,14 +36,14 @@ struct elec_seal {
 
 struct elec_frame {
 	__u32 bytes; /* of the whole frame */
-	__u32 payload_at; /* in the frame */
-	__u16 carried; /* bytes behind the header: the payload, and what fills it up */
-	__u8 others; /* datagrams that the frame holds besides this one (F12) */
-	__u8 behind; /* those of them that follow it */
-	bool partial; /* UDP checksum is the pseudo-header's alone: a virtual peer left it to the device */
+	__u32 payload_at; /* offset in the frame */
+	__u16 carried; /* the payload and its padding */
+	__u8 others; /* other datagrams in the GSO batch (F12) */
+	__u8 behind; /* datagrams after this one */
+	bool partial; /* the UDP checksum covers only the pseudo-header, as from a virtual device */
 	struct elec_l3 l3;
 	struct elec_l4 l4;
-	struct elec_seal seal; /* of what came; then of the ack */
+	struct elec_seal seal; /* of the incoming packet, then of the ack */
 };
 
 static __always_inline long elec_read(void *ctx, bool xdp, __u32 off, void *to, __u32 bytes)
@@ -78,7 +78,7 @@ static __always_inline __u64 elec_sum_address(const __u8 *addr)
 	return (__u64)w[0] + w[1] + w[2] + w[3];
 }
 
-/* Pseudo-header without the length, which may change: it is a field of its own in the sum. */
+/* Sum of the pseudo-header without the length, which differs in a reply. */
 static __always_inline __u64 elec_sum_pseudo(struct elec_frame *f)
 {
 	__u64 sum = bpf_htons(IPPROTO_UDP);
@@ -89,7 +89,7 @@ static __always_inline __u64 elec_sum_pseudo(struct elec_frame *f)
 	return sum + f->l3.v4.saddr + f->l3.v4.daddr;
 }
 
-/* Own address? IPv4 is the mapped address's last word. */
+/* An IPv4 address is the last word of its mapped form. */
 static __always_inline bool elec_is_own_address(struct elec_frame *f)
 {
 	const volatile __u32 *own = (const volatile __u32 *)elec_params.addr;
@@ -101,10 +101,7 @@ static __always_inline bool elec_is_own_address(struct elec_frame *f)
 	return dst[0] == own[0] && dst[1] == own[1] && dst[2] == own[2] && dst[3] == own[3];
 }
 
-/*
- * Was the frame sent to this interface? The stack asks it of what it takes (PACKET_HOST); XDP runs before. What was
- * sent to all or, on a device that listens to everything, to another host is none of an ack's business.
- */
+/* The stack's PACKET_HOST check, which XDP precedes. Broadcast and promiscuously received frames get no ack. */
 static __always_inline bool elec_is_own_mac(struct elec_frame *f, struct elec_control *c)
 {
 	const __u8 *to = f->l3.eth.h_dest;
@@ -113,7 +110,7 @@ static __always_inline bool elec_is_own_mac(struct elec_frame *f, struct elec_co
 	return *(volatile __u64 *)&c->own_mac == (mac | ELEC_MAC_VALID);
 }
 
-/* Whether the header is one of ours, and of this group. Returns -1 if it is, else the verdict. */
+/* Returns -1 if the header is well-formed and of this group, else the verdict. */
 static __always_inline int elec_check_header(struct elec_frame *f)
 {
 	struct elec_hdr *h = &f->l4.hdr;
@@ -137,8 +134,8 @@ static __always_inline int elec_check_header(struct elec_frame *f)
 }
 
 /*
- * Reads the headers and decides whether the frame holds whole datagrams for this endpoint, of which number `nth` has a
- * header of ours (F1). Returns -1 if so, else the verdict.
+ * Reads the headers for datagram number `nth`, and checks that the frame holds complete datagrams for this
+ * endpoint (F1). Returns -1 if so, else the verdict.
  */
 static __always_inline int elec_parse(void *ctx, bool xdp, __u32 bytes, __u32 nth, struct elec_frame *f)
 {
@@ -175,10 +172,10 @@ static __always_inline int elec_parse(void *ctx, bool xdp, __u32 bytes, __u32 nt
 	if (udp_bytes < ELEC_L4_BYTES)
 		return ELEC_PASS_MALFORMED;
 
-	/* Datagrams that no device has cut apart, or that one has joined, look like one with a length of its own. */
+	/* A GSO or GRO batch has one UDP header, with the total length. */
 	length = udp_bytes - sizeof(struct udphdr);
 	if (!xdp) {
-		/* The same way for one datagram and for many: the verifier would go each to its end. No size is the largest. */
+		/* A gso_size of 0 becomes 65536 without a branch, which would double the verifier's work. */
 		__u32 each = (__u16)(((struct __sk_buff *)ctx)->gso_size - 1) + 1;
 		__u32 others = (length - 1) / each;
 
@@ -196,13 +193,13 @@ static __always_inline int elec_parse(void *ctx, bool xdp, __u32 bytes, __u32 nt
 		verdict = ELEC_PASS_MALFORMED;
 	else
 		verdict = elec_check_header(f);
-	/* F12: Prepares, or nothing; and no ack is left out that somebody waits for. */
+	/* F12: a batch may hold only Prepares, and only its last one may need an ack. */
 	if (f->behind && !(f->l4.hdr.flags & ELEC_FLAG_ACK_LATER))
 		return ELEC_PASS_FRAMING;
 	return (verdict >= 0 || f->l4.hdr.kind != ELEC_KIND_PREPARE) && f->others ? ELEC_PASS_FRAMING : verdict;
 }
 
-/* Sum of `n` bytes in the scratch, at least one. Behind them, up to a multiple of four, there are zeros. */
+/* Sum of `n` > 0 bytes of the scratch payload, which must be zero-padded to a multiple of four. */
 static __always_inline __u64 elec_sum_scratch(struct elec_scratch *s, __u32 n)
 {
 	__u32 padded = (n + 3) & ~3u;
@@ -219,9 +216,8 @@ static __always_inline __u64 elec_sum_scratch(struct elec_scratch *s, __u32 n)
 }
 
 /*
- * The UDP checksum, as the stack would check it: nothing is believed before. A sum of the pseudo-header
- * alone means that a virtual device on this machine left the rest to hardware that never came. Returns -1 if it is
- * right, else the verdict.
+ * Verifies the UDP checksum. Returns -1 if it is valid, else the verdict. A sum of only the pseudo-header is
+ * accepted, because virtual devices on this host never complete an offloaded checksum.
  */
 static __always_inline int elec_admit_checksum(void *ctx, bool xdp, struct elec_frame *f)
 {
@@ -235,7 +231,7 @@ static __always_inline int elec_admit_checksum(void *ctx, bool xdp, struct elec_
 	/* The device has verified it. */
 	if (!xdp && bpf_csum_level(ctx, BPF_CSUM_LEVEL_QUERY) >= 0)
 		return -1;
-	/* Datagrams that are joined have no sums of their own. */
+	/* The datagrams of a batch have no individual checksums. */
 	if (f->others)
 		return ELEC_PASS_FRAMING;
 

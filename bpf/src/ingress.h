@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* What an arriving frame is worth: framing, gate, view, source, checksum, tag, then log or vote (F0 to F4). */
+/* Ingress: checks the framing, gate, view, source, checksum and tag (F0 to F4), then dispatches by kind. */
 #ifndef ELEC_INGRESS_H
 #define ELEC_INGRESS_H
 
@@ -23,8 +23,8 @@ static __always_inline bool elec_from_member(struct elec_frame *f, const struct 
 }
 
 /*
- * The application's; with keys a member's name must be its own. What cannot be looked at here is judged by user
- * space, as everything is that passes.
+ * Handles an application message or a Tail. With keys, one that claims to be from a member is authenticated here if
+ * it fits the scratch buffer. User space validates every passed packet again.
  */
 static __always_inline int elec_judge_message(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c)
 {
@@ -59,7 +59,7 @@ static __always_inline int elec_judge(void *ctx, bool xdp, struct elec_frame *f)
 	if (!cfg)
 		return ELEC_PASS_FROZEN;
 
-	/* F0: the gate first; what follows is changed only while it is frozen. */
+	/* F0: load the gate first. The configuration changes only while it is frozen. */
 	gate = elec_load(&c->gate);
 	if (elec_state_of(gate) != (vote ? ELEC_STATE_LEAD : ELEC_STATE_FOLLOW))
 		return ELEC_PASS_FROZEN;
@@ -73,18 +73,18 @@ static __always_inline int elec_judge(void *ctx, bool xdp, struct elec_frame *f)
 	    (asks ? from == elec_params.self : !vote && from != cfg->leader) ||
 	    !elec_from_member(f, &cfg->members[elec_between(0, from, ELEC_MEMBERS_MAX - 1)]))
 		return ELEC_DROP_SOURCE;
-	/* Only the life that we know of: a leader that came back without its state would count old acks. */
+	/* A leader that restarted without its state must not get acks for its previous incarnation's ops. */
 	if (!h->incarnation || h->incarnation != c->incarnation[elec_between(0, from, ELEC_MEMBERS_MAX - 1)])
 		return vote ? ELEC_DROP_VOTE_STRANGER : ELEC_DROP_SOURCE;
 	if (vote && from == elec_params.self)
 		return ELEC_DROP_VOTE_STRANGER;
-	/* More than any slot holds, and than can be summed here: the stack's to verify, user space's to log. */
+	/* Too long for any slot and for the checksum loop. The stack verifies it, and user space logs it. */
 	if (h->payload_bytes > elec_room() || f->carried > elec_room())
 		return ELEC_PASS_TOO_LARGE;
 	refused = elec_admit_checksum(ctx, xdp, f);
 	if (refused >= 0)
 		return refused;
-	/* Nothing above has changed anything or answered anybody. */
+	/* No state has changed and nothing has been sent before this check. */
 	refused = elec_admit_tag(ctx, xdp, f);
 	if (refused >= 0)
 		return refused;
@@ -129,7 +129,7 @@ static __always_inline enum elec_go elec_go_of(int verdict)
 	}
 }
 
-/* The verdict on one datagram of a frame and, from ELEC_BEHIND_SHIFT on, how many follow it. */
+/* A result packs a datagram's verdict with the number of datagrams after it, in the high bits. */
 #define ELEC_BEHIND_SHIFT 8
 
 static __always_inline int elec_take(void *ctx, bool xdp, __u32 bytes, __u32 nth)
@@ -142,7 +142,7 @@ static __always_inline int elec_take(void *ctx, bool xdp, __u32 bytes, __u32 nth
 	return verdict | f.behind << ELEC_BEHIND_SHIFT;
 }
 
-/* XDP comes before anything is joined, and is told nothing of what never was apart. */
+/* XDP runs before GRO, and does not know the segment size of a GSO batch. */
 static __always_inline enum elec_go elec_ingress_xdp(struct xdp_md *xdp)
 {
 	int verdict = elec_take(xdp, true, bpf_xdp_get_buff_len(xdp), 0);
@@ -151,13 +151,13 @@ static __always_inline enum elec_go elec_ingress_xdp(struct xdp_md *xdp)
 	return elec_go_of(verdict);
 }
 
-/* A function of its own, which the verifier checks once for all datagrams of a train. */
+/* A global function, so that the verifier checks it once for all datagrams of a batch. */
 __noinline int elec_take_tc(struct __sk_buff *skb, __u32 nth)
 {
 	return skb->vlan_present ? ELEC_PASS_FOREIGN : elec_take(skb, false, skb->len, nth);
 }
 
-/* Counts what became of one, and says what becomes of the frame. Likewise a function of its own. */
+/* Counts a datagram's result, and returns the action for the frame. Global for the same reason. */
 __noinline int elec_count_taken(__u32 taken, __u32 nth)
 {
 	__u32 behind = taken >> ELEC_BEHIND_SHIFT;
@@ -167,13 +167,13 @@ __noinline int elec_count_taken(__u32 taken, __u32 nth)
 	elec_count_many(verdict, go == ELEC_GO_PASS ? 1 + behind : 1);
 	if (go != ELEC_GO_PASS)
 		return behind ? ELEC_GO_ON : go;
-	/* What was judged already goes up with the rest. */
+	/* The datagrams that were already processed are passed on too. */
 	if (nth)
 		elec_count_many(ELEC_PASS_FRAMING, nth);
 	return go;
 }
 
-/* F12: a train is its Prepares, one after the other, up to the first that is the process's. Then all of it is. */
+/* F12: processes the Prepares of a GSO batch in order. If one must be passed on, the whole batch is. */
 static __always_inline enum elec_go elec_ingress_tc(struct __sk_buff *skb)
 {
 	enum elec_go go = ELEC_GO_ON;

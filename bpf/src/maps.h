@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* Every map and what it is for; sizes marked "set at load" come from the endpoint's configuration. */
+/* The maps and their accessors. Sizes marked "set at load" come from the endpoint's configuration. */
 #ifndef ELEC_MAPS_H
 #define ELEC_MAPS_H
 
@@ -24,7 +24,7 @@
 /* Constants of this endpoint; the verifier knows their values and prunes by them. */
 const volatile struct elec_params elec_params;
 
-/* Gives user space the layouts to compare its own with; never read. */
+/* Exports these types through BTF, so that user space can check its layouts. Never read. */
 struct {
 	struct elec_hdr hdr;
 	struct elec_config config;
@@ -78,13 +78,13 @@ struct {
 	__type(value, struct elec_round);
 } elec_rounds SEC(".maps");
 
-/* Doorbell of a follower: a record wakes whoever sleeps on it. */
+/* A follower's doorbell. A record wakes user space. */
 struct {
 	__uint(type, BPF_MAP_TYPE_RINGBUF);
 	__uint(max_entries, 4096);
 } elec_bell SEC(".maps");
 
-/* Keys; all zero, and so refused, where the group has none. */
+/* The authentication keys. Zeroed keys are invalid. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);
@@ -93,7 +93,7 @@ struct {
 	__type(value, struct elec_keys);
 } elec_keys SEC(".maps");
 
-/* Answers that a leader's kernel gives by itself (L14); their number is set at load. */
+/* The read cache (L14); its size is set at load. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);
@@ -102,7 +102,7 @@ struct {
 	__type(value, struct elec_answer);
 } elec_answers SEC(".maps");
 
-/* Who may ask: {hash of address and port:40, time:24}, written by user space for those who got through to it. */
+/* The read cache's allowlist of clients that have reached user space: {hash of address and port:40, time:24}. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);
@@ -111,7 +111,7 @@ struct {
 	__type(value, __u64);
 } elec_callers SEC(".maps");
 
-/* One counter a verdict and CPU (F11). */
+/* One counter per verdict and CPU (F11). */
 struct elec_counters {
 	__u64 count[ELEC_VERDICTS];
 };
@@ -123,17 +123,17 @@ struct {
 	__type(value, struct elec_counters);
 } elec_counters SEC(".maps");
 
-/* Where a payload lies while its checksum or its tag is computed. */
+/* The scratch buffer holds a payload while its checksum or tag is computed. */
 #define ELEC_SUM_BYTES 512 /* bpf_csum_diff takes no more on 6.1 */
 #define ELEC_SUM_PARTS ((ELEC_JUMBO_BYTES_MAX + ELEC_SUM_BYTES - 1) / ELEC_SUM_BYTES)
 
-/* Bounds the number of a word in a row without a branch: in a loop each would multiply the verifier's work. */
+/* Bounds a word index in a read batch without a branch, which in a loop would multiply the verifier's work. */
 #define ELEC_ROW_MASK 0xff
 _Static_assert(ELEC_ROW_WORDS <= ELEC_ROW_MASK, "every word of a row");
 
 struct elec_scratch {
 	__u8 payload[ELEC_SUM_PARTS * ELEC_SUM_BYTES];
-	/* A client's questions, while the payload becomes their answers; a question may be sought behind the last word. */
+	/* A client's request, while `payload` receives the response. A query fits after any masked index. */
 	__u64 asked[ELEC_ROW_MASK + ELEC_ASK_WORDS + ELEC_QUESTION_WORDS];
 } __attribute__((aligned(8)));
 
@@ -145,9 +145,8 @@ struct {
 } elec_scratch SEC(".maps");
 
 /*
- * Says once more, where it matters, between which constants a value lies, which checks have seen. What a check says
- * holds for copies that are made after it, and older verifiers (6.1) do not see that two copies are one: here checks
- * and copy cannot be parted.
+ * Clamps an already checked value, to restore its bounds for the verifier. Older verifiers (6.1) do not apply a check
+ * to copies made before it. Inline assembly keeps the compiler from separating the check from the copy.
  */
 #define elec_between(min, value, max)                                                                    \
 	({                                                                                               \
@@ -158,7 +157,7 @@ struct {
 		bounded_;                                                                                \
 	})
 
-/* The longest payload that is looked at. The verifier knows it, and goes round no loop more often than that takes. */
+/* The longest payload that the programs process. It is a load-time constant, so it bounds loops for the verifier. */
 static __always_inline __u32 elec_room(void)
 {
 	__u32 slot = elec_params.slot_payload_bytes;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * TC egress: long messages to members get earliest departure times, which an fq qdisc keeps. So a state that is
- * handed over in one go leaves evenly, and fills no queue in front of Prepares and replies.
+ * TC egress: gives long messages to members earliest departure times, which an fq qdisc enforces. A state transfer
+ * is thus sent evenly, and builds no queue in front of Prepares and replies.
  */
 #ifndef ELEC_PACE_H
 #define ELEC_PACE_H
@@ -9,7 +9,7 @@
 #include "frame.h"
 
 #define ELEC_PACED_BYTES_MIN 512
-/* Nothing waits for longer: who sends more than the pace for good is not held to it. */
+/* The maximum delay. A sender that keeps exceeding the rate is not throttled further. */
 #define ELEC_PACE_HORIZON_NS 50000000
 
 static __always_inline void elec_pace(struct __sk_buff *skb)
@@ -26,7 +26,7 @@ static __always_inline void elec_pace(struct __sk_buff *skb)
 	if (bpf_skb_load_bytes(skb, elec_l4_off(), &l4, sizeof(l4)) || l4.hdr.magic != ELEC_MAGIC ||
 	    l4.hdr.kind != ELEC_KIND_MESSAGE || !l4.hdr.targets)
 		return;
-	/* One thread at a time sends by this socket. */
+	/* Only one thread at a time sends on this socket. */
 	now = bpf_ktime_get_ns();
 	at = c->departs_ns > now ? c->departs_ns : now;
 	if (at > now + ELEC_PACE_HORIZON_NS)

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Leader: an ack becomes a vote (rules L1 to L3). The gate is open in state Lead, view and source have
- * been checked, `gate` is the word that was loaded first.
+ * Leader: counts an ack as a vote (rules L1 to L3). The caller has checked the view and source. `gate` is the word
+ * that it loaded before those checks (F0), in state Lead.
  */
 #ifndef ELEC_QUORUM_H
 #define ELEC_QUORUM_H
@@ -32,11 +32,11 @@ static __always_inline int elec_vote(struct elec_frame *f, struct elec_control *
 	round = bpf_map_lookup_elem(&elec_rounds, &index);
 	if (!round)
 		return ELEC_DROP_VOTE_STALE;
-	/* L2: only what was sent can be held. The slot has carried this op or, since, a later one. */
+	/* L2: the op must have been sent, so its slot holds this round or a later one. */
 	vote = elec_load(&round->vote);
 	if (vote >> ELEC_VOTE_EPOCH_SHIFT != epoch || round->op < h->last)
 		return ELEC_DROP_VOTE_STALE;
-	/* Cumulative: holds even where the round is over, and heals an ack that was lost. */
+	/* The match index rises even if the round is over, and covers earlier acks that were lost. */
 	if (elec_raise(&c->acked[elec_between(0, peer, ELEC_MEMBERS_MAX - 1)], epoch, h->last) < 0)
 		return ELEC_PASS_CONTENDED;
 
@@ -50,7 +50,7 @@ static __always_inline int elec_vote(struct elec_frame *f, struct elec_control *
 	if (!(voters & bit))
 		return ELEC_DROP_VOTE_REPEATED;
 
-	/* L2: the tag is in the word, so a swap cannot vote in a round that reused the slot (A8). */
+	/* L2: the word includes the epoch and op, so the CAS fails if another round has reused the slot (A8). */
 	for (int i = 0; i < ELEC_SWAP_TRIES; i++) {
 		__u64 was;
 		__u32 votes;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Turning a packet round: a Prepare as its PrepareOk (F9), a question as its answer (L14, L16), with checksums right on
- * every kind of device.
+ * Rewrites a packet into its reply: a PrepareOk (F9), a cached response (L14) or a Tail (L16). The checksums are
+ * correct for every kind of device.
  */
 #ifndef ELEC_REPLY_H
 #define ELEC_REPLY_H
@@ -10,7 +10,7 @@
 
 #define ELEC_ACK_TTL 64
 
-/* Back to the sender, with so many bytes of payload. */
+/* Addresses the header copies to the sender, for a payload of this length. */
 static __always_inline void elec_turn_round(struct elec_frame *f, __u32 payload_bytes)
 {
 	__u16 bytes = ELEC_L4_BYTES + payload_bytes;
@@ -48,7 +48,7 @@ static __always_inline void elec_turn_round(struct elec_frame *f, __u32 payload_
 	f->l4.hdr.commit = 0;
 }
 
-/* The ack's headers, made in place of the Prepare's; likewise a Tail's. An ack is a function of this packet and log (A2). */
+/* Builds the headers of an ack or Tail. They depend only on this packet and the log (A2). */
 static __always_inline void elec_ack_headers(struct elec_frame *f)
 {
 	struct elec_hdr *h = &f->l4.hdr;
@@ -61,7 +61,7 @@ static __always_inline void elec_ack_headers(struct elec_frame *f)
 	h->auth_tag = elec_ack_tag(f);
 }
 
-/* An answer's: what every message says, to somebody who is no member. */
+/* Builds the headers of a Message to a client. */
 static __always_inline void elec_answer_headers(struct elec_frame *f, __u64 view, __u32 payload_bytes)
 {
 	struct elec_hdr *h = &f->l4.hdr;
@@ -77,7 +77,7 @@ static __always_inline void elec_answer_headers(struct elec_frame *f, __u64 view
 	h->auth_tag = 0;
 }
 
-/* Gives the frame the room for such a payload. If that fails it is as it was. */
+/* Resizes the frame for this payload length. On failure, the frame is unchanged. */
 static __always_inline long elec_resize(void *ctx, bool xdp, struct elec_frame *f, __u32 payload_bytes)
 {
 	__u32 bytes = elec_l4_off() + ELEC_L4_BYTES + payload_bytes;
@@ -87,7 +87,7 @@ static __always_inline long elec_resize(void *ctx, bool xdp, struct elec_frame *
 	return xdp ? bpf_xdp_adjust_tail(ctx, (int)bytes - (int)f->bytes) : bpf_skb_change_tail(ctx, bytes, 0);
 }
 
-/* Sum of the new UDP datagram and pseudo-header, with the checksum field counted as zero; `payload` is the payload's. */
+/* Sum of the new datagram and pseudo-header, with a zero checksum field. `payload` is the payload's sum. */
 static __always_inline __u32 elec_datagram_sum(struct elec_frame *f, __u64 payload)
 {
 	f->l4.udp.check = 0;
@@ -99,8 +99,8 @@ static __always_inline long elec_store_xdp(struct xdp_md *xdp, struct elec_frame
 	__u32 l4 = elec_l4_off(), sum;
 
 	/*
-	 * From scratch: the sender's own may have been a pseudo-header's alone. In generic mode the packet then
-	 * stays CHECKSUM_PARTIAL, and whoever finishes it adds the rest to a sum of the pseudo-header.
+	 * Recompute the checksum, because the incoming one may have been partial. In generic mode, such a packet stays
+	 * CHECKSUM_PARTIAL, so the field must hold the pseudo-header's sum.
 	 */
 	if (elec_params.xdp_generic && f->partial)
 		sum = elec_fold(elec_sum_pseudo(f) + f->l4.udp.len);
@@ -113,10 +113,9 @@ static __always_inline long elec_store_xdp(struct xdp_md *xdp, struct elec_frame
 }
 
 /*
- * At TC the packet may be CHECKSUM_PARTIAL, where the field must hold the pseudo-header's sum, or not,
- * where it must hold the datagram's. Only bpf_l4_csum_replace knows which; it is fed differences so that
- * either comes out: the pseudo-header's (only the length changes), then, ignored by PARTIAL, all the rest.
- * `check` and `len` are what the packet came with.
+ * At TC, the field must hold the pseudo-header's sum if the packet is CHECKSUM_PARTIAL, and the full checksum if not.
+ * Only bpf_l4_csum_replace knows which, so it gets two differences: that of the pseudo-header's length, and that of
+ * all the rest, which it ignores for CHECKSUM_PARTIAL. `check` and `len` are the incoming packet's values.
  */
 static __always_inline long elec_store_tc(struct __sk_buff *skb, struct elec_frame *f, __u64 payload, __u32 check,
 					  __u32 len)
@@ -144,7 +143,7 @@ static __always_inline long elec_reply(void *ctx, bool xdp, struct elec_frame *f
 	return xdp ? elec_store_xdp(ctx, f, 0) : elec_store_tc(ctx, f, 0, check, len);
 }
 
-/* The message in the scratch, which begins with `elec_told`, in a frame that has room for it. */
+/* Writes the response in the scratch payload to the frame, which has already been resized. */
 static __always_inline long elec_reply_from_scratch(void *ctx, bool xdp, struct elec_frame *f, __u32 n)
 {
 	__u32 check = f->l4.udp.check, len = f->l4.udp.len, zero = 0, at = elec_l4_off() + ELEC_L4_BYTES;

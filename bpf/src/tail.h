@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Follower: a member that wants to read is told where the log ends (rule L16). The gate is open in state Follow, view
- * and source have been checked, `gate` is the word that was loaded first (F0).
+ * Follower: responds to a quorum read with the log's tail (rule L16). The caller has checked the view and source.
+ * `gate` is the word that it loaded before those checks (F0), in state Follow.
  */
 #ifndef ELEC_TAIL_H
 #define ELEC_TAIL_H
@@ -12,7 +12,7 @@
 static __always_inline int elec_tell_tail(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c,
 					  __u64 gate)
 {
-	/* F0: the view that was compared may be that of a later opening. */
+	/* F0: the view that the caller compared may belong to a later epoch. */
 	__u64 again = elec_load(&c->gate);
 
 	if (elec_state_of(again ^ gate) || elec_epoch_of(again ^ gate))

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/* The shared words: reading, comparing and swapping them. Layouts: abi/limits.h. */
+/* Atomic access to the shared words. abi/limits.h defines their layouts. */
 #ifndef ELEC_WORDS_H
 #define ELEC_WORDS_H
 
@@ -9,11 +9,11 @@
 #define ELEC_EPOCH_MASK ((1ull << ELEC_EPOCH_BITS) - 1)
 #define ELEC_BUSY (1ull << ELEC_BUSY_SHIFT)
 
-/* A swap that lost to other CPUs this often gives the packet to user space instead of spinning on. */
+/* After this many failed attempts, the packet is passed to user space. */
 #define ELEC_SWAP_TRIES 8
 #define ELEC_BUSY_TRIES 32
 
-/* Acquire: x86 loads are; elsewhere a full-barrier read-modify-write stands in for one. */
+/* Loads with acquire ordering. x86 loads have it, and other CPUs use a full-barrier read-modify-write. */
 static __always_inline __u64 elec_load(__u64 *word)
 {
 #if defined(__TARGET_ARCH_x86)
@@ -26,7 +26,7 @@ static __always_inline __u64 elec_load(__u64 *word)
 #endif
 }
 
-/* Returns what was there; equal to `expected` means swapped. A full barrier. */
+/* Compare-and-swap with a full barrier. Returns the previous value. */
 static __always_inline __u64 elec_swap(__u64 *word, __u64 expected, __u64 desired)
 {
 	return __sync_val_compare_and_swap(word, expected, desired);
@@ -58,9 +58,9 @@ static __always_inline __u64 elec_now(struct elec_control *c)
 }
 
 /*
- * Raises a tagged word to {epoch, op}, epoch before op: a program that still runs under an older opening
- * neither overwrites nor blocks a newer one. User space zeroes the words at every opening.
- * Returns 1 if raised, 0 if it already was as high, -1 if other CPUs kept winning.
+ * Raises a tagged word to {epoch, op}. The epoch is in the high bits, so a stalled program of an older epoch neither
+ * overwrites nor blocks a newer one. User space resets the words when it opens the gate.
+ * Returns 1 if the word was raised, 0 if it was already as high, or -1 after too much contention.
  */
 static __always_inline int elec_raise(__u64 *word, __u64 epoch, __u64 op)
 {
@@ -80,7 +80,7 @@ static __always_inline int elec_raise(__u64 *word, __u64 epoch, __u64 op)
 	return -1;
 }
 
-/* Takes an armed doorbell: true for exactly one caller once `value` has reached it. */
+/* Claims an armed doorbell. Returns true for exactly one caller once `value` has reached its threshold. */
 static __always_inline bool elec_take_bell(__u64 *armed, __u64 value)
 {
 	__u64 at = *(volatile __u64 *)armed;
@@ -88,7 +88,7 @@ static __always_inline bool elec_take_bell(__u64 *armed, __u64 value)
 	return at && value >= at && elec_swap(armed, at, 0) == at;
 }
 
-/* Wakes the sleeper. A full ring is fine: it is readable then, so the sleeper is awake. */
+/* Wakes user space. A full ring is harmless, because it is readable already. */
 static __always_inline void elec_ring(__u64 op)
 {
 	elec_count(ELEC_RANG);

@@ -1,12 +1,12 @@
-//! A leader broadcasts one message to three peers and gets one event when two of them, with itself a majority, hold it.
+//! A leader broadcasts one message to three peers, and gets one event when two of them have it.
 //!
 //! ```text
 //! cargo run -p electrode --features fabric --example quorum
 //! ```
 //!
-//! As root, the four live on virtual hosts (network namespaces on a bridge, gone when the program ends) and
-//! the kernel does the work. Without privileges they share the loopback interface, where `auto` chooses
-//! sockets, because packets within a host meet no hook. The program says which it was.
+//! As root, the four members run on virtual hosts (temporary network namespaces on a bridge), and the kernel
+//! does the work. Without privileges they share the loopback interface, where `auto` chooses sockets because
+//! local packets bypass the hooks. The program prints which backend it used.
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -22,8 +22,7 @@ use electrode::{Endpoint, Event, Round};
 const MEMBERS: usize = 4;
 const LEADER: ReplicaId = ReplicaId(0);
 const PORT: u16 = 7000;
-/// Far beyond what it takes.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[allow(dead_code, reason = "the test of this example starts at `run`")]
 fn main() -> Result<(), Box<dyn Error>> {
@@ -31,16 +30,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     run(fabric, &mut io::stdout())
 }
 
-/// What happened, for whoever wants to check it.
+/// The events of one round.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct RoundEvents {
     /// Quorum events at the leader.
     pub quorums: usize,
-    /// Peers that were handed the message.
+    /// The peers that logged the message.
     pub logged: Vec<u8>,
 }
 
-/// On virtual hosts if they could be made, on loopback otherwise.
+/// Runs the example on `fabric`, or on loopback if there is none.
 pub fn run(fabric: Result<Fabric, FabricError>, out: &mut dyn Write) -> Result<(), Box<dyn Error>> {
     let endpoints = match &fabric {
         Ok(fabric) => {
@@ -58,9 +57,9 @@ pub fn run(fabric: Result<Fabric, FabricError>, out: &mut dyn Write) -> Result<(
     if let Some(reason) = &choice.reason {
         writeln!(out, "  because {reason}")?;
     }
-    let seen = one_round(endpoints, out)?;
-    if seen.quorums != 1 || seen.logged.len() != MEMBERS - 1 {
-        return Err(format!("expected one quorum event and three peers with the op: {seen:?}").into());
+    let events = one_round(endpoints, out)?;
+    if events.quorums != 1 || events.logged.len() != MEMBERS - 1 {
+        return Err(format!("expected one quorum event and three peers with the op: {events:?}").into());
     }
     Ok(())
 }
@@ -76,7 +75,6 @@ fn on_hosts(fabric: &Fabric) -> Result<Vec<Endpoint>, Box<dyn Error>> {
     Ok(endpoints)
 }
 
-/// Ports that were free a moment ago.
 fn on_loopback() -> Result<Vec<Endpoint>, Box<dyn Error>> {
     let sockets = (0..MEMBERS).map(|_| std::net::UdpSocket::bind("127.0.0.1:0"));
     let sockets = sockets.collect::<io::Result<Vec<_>>>()?;
@@ -86,7 +84,7 @@ fn on_loopback() -> Result<Vec<Endpoint>, Box<dyn Error>> {
     (0..MEMBERS).map(open).collect()
 }
 
-fn one_round(mut endpoints: Vec<Endpoint>, out: &mut dyn Write) -> Result<Seen, Box<dyn Error>> {
+fn one_round(mut endpoints: Vec<Endpoint>, out: &mut dyn Write) -> Result<RoundEvents, Box<dyn Error>> {
     let peers = ReplicaSet::all(MEMBERS).without(LEADER);
     for (i, endpoint) in endpoints.iter_mut().enumerate() {
         if i == LEADER.index() {
@@ -95,12 +93,12 @@ fn one_round(mut endpoints: Vec<Endpoint>, out: &mut dyn Write) -> Result<Seen, 
             endpoint.gate().follow(View(0), LEADER, OpNumber(0))?;
         }
     }
-    // The kernel copies a packet only for peers whose hardware address it knows; first packets, sent one by
-    // one, resolve them. Broadcasting right away would work as well, without the copies.
+    // The kernel copies a packet only to peers with a known MAC address, and these first unicasts resolve
+    // them. Broadcasting right away would also work, but without the offload.
     if endpoints[0].choice().backend == "ebpf" {
         endpoints[0].send_commit(OpNumber(0), peers)?;
-        let since = Instant::now();
-        while endpoints[0].reached_by_carrier() != peers && since.elapsed() < PATIENCE {
+        let started = Instant::now();
+        while endpoints[0].reached_by_broadcast() != peers && started.elapsed() < TIMEOUT {
             endpoints[0].flush()?;
         }
     }
@@ -110,31 +108,31 @@ fn one_round(mut endpoints: Vec<Endpoint>, out: &mut dyn Write) -> Result<Seen, 
     endpoints[0].elec_broadcast(&round, b"hello")?;
     writeln!(out, "leader: broadcast op 1, \"hello\", to {} peers", peers.len())?;
 
-    let mut seen = Seen::default();
+    let mut events = RoundEvents::default();
     let mut lines = Vec::new();
-    let since = Instant::now();
-    // Everybody gets its turn once more after the last event, so that a second one would be seen.
-    let mut idle_turns = 0;
-    while idle_turns < 100 {
-        if since.elapsed() > PATIENCE {
-            return Err(format!("timed out after {PATIENCE:?}: {seen:?}").into());
+    let started = Instant::now();
+    // Keep polling after the last event, so that a duplicate event would be noticed.
+    let mut idle_polls = 0;
+    while idle_polls < 100 {
+        if started.elapsed() > TIMEOUT {
+            return Err(format!("timed out after {TIMEOUT:?}: {events:?}").into());
         }
         for (i, endpoint) in endpoints.iter_mut().enumerate() {
             endpoint.elec_poll_message(64, &mut |event| match event {
                 Event::Logged { first, payload, .. } => {
-                    seen.logged.push(i as u8);
+                    events.logged.push(i as u8);
                     let text = String::from_utf8_lossy(payload);
                     lines.push(format!("peer {i}: holds op {first}, {text:?}"));
                 }
                 Event::Quorum { last, .. } => {
-                    seen.quorums += 1;
+                    events.quorums += 1;
                     lines.push(format!("leader: event: {} peers hold op {last}", round.threshold));
                 }
                 _ => {}
             })?;
         }
-        if seen.quorums > 0 && seen.logged.len() == MEMBERS - 1 {
-            idle_turns += 1;
+        if events.quorums > 0 && events.logged.len() == MEMBERS - 1 {
+            idle_polls += 1;
         }
     }
     for line in lines {
@@ -148,5 +146,5 @@ fn one_round(mut endpoints: Vec<Endpoint>, out: &mut dyn Write) -> Result<Seen, 
             writeln!(out, "kernel of member {i}: {}", counted.join(", "))?;
         }
     }
-    Ok(seen)
+    Ok(events)
 }

@@ -1,4 +1,4 @@
-//! Inner part: wire and shared-memory layouts, as Rust sees them.
+//! Internal: the Rust definitions of the wire and shared-memory layouts.
 //!
 //! `bpf/src/abi/*.h` is the source of truth; with feature `ebpf` every size, offset and enum value here
 //! is compared with it when the crate is compiled. Sizes are in bytes, integers little-endian.
@@ -6,7 +6,10 @@
 use zerocopy::byteorder::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-/// Members of one group at most: a voter set is a 32-bit mask.
+#[doc(hidden)]
+pub use crate::compat::abi::*;
+
+/// The maximum number of members in a group. A voter set is a 32-bit mask.
 pub const MEMBERS_MAX: usize = 32;
 /// Bits of an op in a tagged word.
 pub const OP_BITS: u32 = 48;
@@ -22,9 +25,9 @@ pub const VOTE_OP_BITS: u32 = 19;
 pub const VOTE_OP_SHIFT: u32 = 32;
 /// Position of the epoch in a vote word.
 pub const VOTE_EPOCH_SHIFT: u32 = 51;
-/// Marks a word with a hardware address: `{valid:16, mac:48}`.
+/// The valid bit of a MAC address word: `{valid:16, mac:48}`.
 pub const MAC_VALID: u64 = 1 << 48;
-/// Fixed header in front of every payload.
+/// Length of the fixed header that precedes every payload.
 pub const HEADER_BYTES: usize = 80;
 /// Largest payload that an MTU of 1500 holds over IPv4; IPv6 holds 20 bytes less.
 pub const PAYLOAD_BYTES_MAX: usize = 1392;
@@ -32,47 +35,47 @@ pub const PAYLOAD_BYTES_MAX: usize = 1392;
 pub const JUMBO_MTU: usize = 9000;
 /// Largest payload that a jumbo frame holds over IPv4.
 pub const JUMBO_BYTES_MAX: usize = 8892;
-/// Header of a log slot.
+/// Length of a log slot's header.
 pub const SLOT_HEADER_BYTES: usize = 64;
 
 /// "ELEC" in memory order.
 pub const MAGIC: u32 = 0x4345_4c45;
 /// Wire version.
 pub const VERSION: u8 = 1;
-/// `sender` of a packet from somebody who is not a member.
+/// The `sender` of a packet from a non-member.
 pub const SENDER_CLIENT: u8 = 0xff;
 
-/// In a Prepare that others follow at once: the ack of a later one says that this one is held too (F9).
+/// Marks a Prepare that needs no ack of its own, because the cumulative ack of the next one covers it (F9).
 pub const FLAG_ACK_LATER: u8 = 1;
-/// The tag was made with the key in slot 1; without the flag, in slot 0. Without keys it says nothing.
+/// Selects key slot 1 instead of slot 0 for the authentication tag. Ignored in a group without keys.
 pub const FLAG_KEY_1: u8 = 2;
-/// In a Prepare: bytes that mean nothing may follow its payload, so that it is as long as the others of its train (F12).
-pub const FLAG_FILLED: u8 = 4;
+/// Marks a Prepare whose payload may be padded to the segment size of its GSO batch (F12).
+pub const FLAG_PADDED: u8 = 4;
 /// The bit of `leader_epoch` that marks an encrypted payload. Unlike a flag, it is kept in the kernel log.
 pub(crate) const EPOCH_ENCRYPTED: u16 = 0x8000;
-/// Prepares that leave as one packet at most.
-pub const TRAIN_MAX: usize = 16;
+/// The maximum number of Prepares in one GSO batch.
+pub const GSO_SEGMENTS_MAX: usize = 16;
 
-/// What a packet is.
+/// The type of a packet.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum Kind {
     /// Leader to followers: ops `first..=last` with their payload.
     Prepare = 1,
-    /// Follower to leader: "I hold 1..=last as this view's leader ordered them" (F9).
+    /// Follower to leader: a cumulative ack of ops `1..=last` in this view (F9).
     PrepareOk = 2,
     /// Leader to followers: commit number of an idle leader (F10).
     Commit = 3,
     /// The application's own payload; the fast path never touches it.
     Message = 4,
-    /// Follower to any member: "where does your log end in this view?" (L16).
+    /// Follower to any member: a request for the member's last op in this view (L16).
     AskTail = 5,
-    /// The answer.
+    /// The response to `AskTail`.
     Tail = 6,
 }
 
 impl Kind {
-    /// From the byte on the wire.
+    /// Decodes the header's `kind` byte.
     pub fn from_wire(byte: u8) -> Option<Self> {
         Some(match byte {
             1 => Self::Prepare,
@@ -98,7 +101,7 @@ pub struct Header {
     pub kind: u8,
     /// Replica index or [`SENDER_CLIENT`].
     pub sender: u8,
-    /// [`FLAG_ACK_LATER`], [`FLAG_KEY_1`], [`FLAG_FILLED`].
+    /// [`FLAG_ACK_LATER`], [`FLAG_KEY_1`], [`FLAG_PADDED`].
     pub flags: u8,
     /// Consensus group.
     pub group: U32,
@@ -114,13 +117,13 @@ pub struct Header {
     pub last: U64,
     /// Highest committed op that the sender knows.
     pub commit: U64,
-    /// Prepare: chosen by the caller for the round, echoed in the ack. Commit, Message: the sender's count (U9).
+    /// In a Prepare, the caller's tag for the round, which the ack echoes. In a Commit or Message, a sequence number (U9).
     pub round_tag: U64,
-    /// Life of the sender.
+    /// Incarnation of the sender.
     pub incarnation: U32,
     /// Gate epoch of the leader, echoed in the ack.
     pub leader_epoch: U16,
-    /// Bytes behind this header.
+    /// Length of the payload.
     pub payload_bytes: U16,
     /// [`crate::auth::tag`]; zero and unread in a group without keys.
     pub auth_tag: U64,
@@ -130,8 +133,8 @@ const _: () = assert!(size_of::<Header>() == HEADER_BYTES);
 
 macro_rules! verdicts {
     ($($(#[$doc:meta])* $name:ident = $text:literal,)*) => {
-        /// What happened to a packet, one counter each (F11). `Pass` goes on unchanged to the stack, `Drop`
-        /// ends here, `Tx` is turned round as an ack.
+        /// The outcome of processing a packet. Each verdict has a counter (F11). `Pass` hands the packet to
+        /// the stack unmodified, `Drop` consumes it, and `Tx` rewrites it into a reply.
         #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         #[repr(u32)]
         pub enum Verdict { $($(#[$doc])* $name,)* }
@@ -140,7 +143,7 @@ macro_rules! verdicts {
             /// All verdicts in the order of their counters.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
-            /// Name of the counter, as `elecctl` and fixtures write it.
+            /// Returns the name of the counter, as used by `elecctl` and the fixtures.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$name => $text,)* }
             }
@@ -151,7 +154,7 @@ macro_rules! verdicts {
 verdicts! {
     /// Not for this endpoint.
     PassForeign = "pass_foreign",
-    /// Ours, but a fragment, IP options or a VLAN tag: the stack's business.
+    /// For this endpoint, but fragmented, with IP options or otherwise left to the stack.
     PassFraming = "pass_framing",
     /// F1: magic, version, kind or lengths.
     PassMalformed = "pass_malformed",
@@ -185,7 +188,7 @@ verdicts! {
     DropChecksum = "drop_checksum",
     /// F3: lower view.
     DropViewOld = "drop_view_old",
-    /// F4, L2: not from where that member lives.
+    /// F4, L2: the source address or incarnation is not the sender's.
     DropSource = "drop_source",
     /// F4: the tag was made for other members.
     DropTarget = "drop_target",
@@ -193,13 +196,13 @@ verdicts! {
     DropKey = "drop_key",
     /// F4: the tag is wrong.
     DropTag = "drop_tag",
-    /// F8: `disk`, duplicate above durable.
+    /// F8: a duplicate of an op that is not yet durable, in `disk` mode.
     DropNotDurable = "drop_not_durable",
     /// Logged, acked later: with the rest of its burst, or (`disk`) by user space.
     DropLogged = "drop_logged",
-    /// Logged, but the ack could not be built; a resend heals it.
+    /// Logged, but the ack could not be built. The leader will resend.
     DropAckFailed = "drop_ack_failed",
-    /// F10: commit number absorbed.
+    /// F10: commit number recorded.
     DropCommit = "drop_commit",
     /// L2: vote counted, quorum not complete.
     DropVote = "drop_vote",
@@ -209,7 +212,7 @@ verdicts! {
     DropVoteStale = "drop_vote_stale",
     /// L2: unexpected incarnation, or self.
     DropVoteStranger = "drop_vote_stranger",
-    /// L3: quorum complete, nobody asked to be woken.
+    /// L3: quorum complete, and user space requested no wake-up.
     DropQuorumQuiet = "drop_quorum_quiet",
     /// L3: quorum complete, this packet wakes user space.
     PassQuorum = "pass_quorum",
@@ -217,24 +220,24 @@ verdicts! {
     TxAck = "tx_ack",
     /// F8: duplicate, acked again.
     TxAckRepeated = "tx_ack_repeated",
-    /// The broadcast program ran on a carrier.
+    /// The egress program processed a broadcast template.
     Carrier = "carrier",
-    /// From our socket, but not a well-formed carrier: consumed.
+    /// A malformed broadcast template from the endpoint's socket was dropped.
     CarrierMalformed = "carrier_malformed",
-    /// A copy left for a peer.
+    /// A copy was sent to a peer.
     CloneSent = "clone_sent",
-    /// L7: a copy did not leave.
+    /// L7: a copy could not be sent.
     CloneFailed = "clone_failed",
     /// L7: no next hop for this peer.
     CloneUnresolved = "clone_unresolved",
     /// A doorbell was rung.
     Rang = "rang",
-    /// For us, in a frame for another host or for all: the stack's business.
+    /// The IP address is the endpoint's, but the destination MAC address is not.
     PassHardwareAddress = "pass_hardware_address",
-    /// L14: a client's question, answered.
+    /// L14: a client's query was served from the read cache.
     TxAnswer = "tx_answer",
-    /// L14: the answer could not be built; the client asks again.
+    /// L14: the cached response could not be written to the packet. The client will retry.
     DropAnswerFailed = "drop_answer_failed",
-    /// L16: a member was told where the log ends.
+    /// L16: the log's tail was sent to a member.
     TxTail = "tx_tail",
 }

@@ -36,7 +36,7 @@ pub enum Backend {
 }
 
 impl Backend {
-    /// Name on the command line and in reports.
+    /// Returns the name used on the command line and in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Auto => "auto",
@@ -84,7 +84,7 @@ pub enum Hook {
 }
 
 impl Hook {
-    /// Name on the command line and in reports.
+    /// Returns the name used on the command line and in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Auto => "auto",
@@ -155,7 +155,7 @@ impl Default for Offloads {
 impl std::str::FromStr for Offloads {
     type Err = String;
 
-    /// From a list such as `broadcast,fast-ack`; `none` and `all` are words too.
+    /// Parses `none`, `all` or a list such as `broadcast,fast-ack`.
     fn from_str(text: &str) -> std::result::Result<Self, String> {
         match text {
             "all" => return Ok(Self::ALL),
@@ -248,7 +248,7 @@ pub struct EndpointConfig {
     pub slot_payload_bytes: Option<usize>,
     /// The maximum number of ops in flight: a power of two below 2^19.
     pub quorum_window: u32,
-    /// The number of entries in the kernel read cache ([`crate::Endpoint::answers`]): a power of two, or 0 to
+    /// The number of entries in the kernel read cache ([`crate::Endpoint::read_cache`]): a power of two, or 0 to
     /// disable it. Each entry takes 1.4 KiB.
     #[doc(alias = "read_cache_entries")]
     pub answers: u32,
@@ -285,7 +285,7 @@ impl EndpointConfig {
         }
     }
 
-    /// The endpoint's own address.
+    /// Returns the endpoint's own address.
     pub fn addr(&self) -> SocketAddr {
         self.members[self.me.index()]
     }
@@ -322,8 +322,8 @@ impl EndpointConfig {
             if addr.is_ipv4() != self.members[0].is_ipv4() {
                 return bad(format!("member {i} ({addr}) has a different address family from member 0"));
             }
-            if let Err(why) = reachable(addr) {
-                return bad(format!("member {i}: {why}"));
+            if let Err(problem) = reachable(addr) {
+                return bad(format!("member {i}: {problem}"));
             }
             if self.members[..i].contains(addr) {
                 return bad(format!("members share the address {addr}"));
@@ -341,12 +341,12 @@ impl EndpointConfig {
         if self.answers != 0 && (!self.answers.is_power_of_two() || self.answers > 1 << 20) {
             return bad(format!("answers {} is neither 0 nor a power of two up to 2^20", self.answers));
         }
-        let room = self.jumbo_room(abi::JUMBO_MTU);
+        let capacity = self.jumbo_room(abi::JUMBO_MTU);
         for (name, bytes) in
             [("payload_bytes_max", self.payload_bytes_max), ("slot_payload_bytes", self.slot_payload_bytes)]
         {
-            if let Some(bytes) = bytes.filter(|bytes| *bytes > room) {
-                return bad(format!("{name} {bytes} exceeds the {room} bytes that fit an MTU of 9000"));
+            if let Some(bytes) = bytes.filter(|bytes| *bytes > capacity) {
+                return bad(format!("{name} {bytes} exceeds the {capacity} bytes that fit an MTU of 9000"));
             }
         }
         Ok(())
@@ -370,25 +370,25 @@ impl EndpointConfig {
 ///
 /// Returns a message that explains the problem and what to use instead.
 pub fn reachable(addr: &SocketAddr) -> std::result::Result<(), String> {
-    let not = |what: &str, instead: &str| {
+    let unusable = |what: &str, instead: &str| {
         Err(format!("other members cannot reach {addr}, because it is {what}: use {instead}"))
     };
     const UNICAST: &str = "the unicast address of the replica's interface";
     if addr.port() == 0 {
-        return not("missing a port", "a non-zero port");
+        return unusable("missing a port", "a non-zero port");
     }
     if addr.ip().is_unspecified() {
-        return not("the wildcard address", UNICAST);
+        return unusable("the wildcard address", UNICAST);
     }
     if addr.ip().is_multicast() {
-        return not("a multicast address", UNICAST);
+        return unusable("a multicast address", UNICAST);
     }
     match addr {
-        SocketAddr::V4(v4) if v4.ip().is_broadcast() => not("the broadcast address", UNICAST),
+        SocketAddr::V4(v4) if v4.ip().is_broadcast() => unusable("the broadcast address", UNICAST),
         SocketAddr::V6(v6) => match v6.ip().to_ipv4_mapped() {
-            Some(ip) => not("an IPv4-mapped IPv6 address", &format!("{ip}:{}", v6.port())),
+            Some(ip) => unusable("an IPv4-mapped IPv6 address", &format!("{ip}:{}", v6.port())),
             None if v6.ip().is_unicast_link_local() && v6.scope_id() == 0 => {
-                not("link-local without an interface", "a global or unique local address (fd00::/8)")
+                unusable("link-local without an interface", "a global or unique local address (fd00::/8)")
             }
             None => Ok(()),
         },
@@ -412,22 +412,22 @@ mod tests {
         EndpointConfig::new(members.iter().map(|m| m.parse().unwrap()).collect(), ReplicaId(0))
     }
 
-    fn refusal(config: &EndpointConfig) -> String {
+    fn error_of(config: &EndpointConfig) -> String {
         config.validate().expect_err("must be refused").to_string()
     }
 
     #[test]
-    fn a_sound_configuration_passes() {
+    fn valid_config_is_accepted() {
         config(&["10.0.0.1:1", "10.0.0.2:1"]).validate().unwrap();
         config(&["[fd00::1]:1", "[fd00::2]:1"]).validate().unwrap();
     }
 
     #[test]
-    fn contradictions_are_named() {
-        assert!(refusal(&config(&[])).contains("0 members"));
-        assert!(refusal(&config(&["10.0.0.1:1", "[fd00::2]:1"])).contains("family"));
-        assert!(refusal(&config(&["10.0.0.1:1", "10.0.0.1:1"])).contains("share"));
-        assert!(refusal(&config(&["0.0.0.0:1"])).contains("reach"));
+    fn errors_name_the_invalid_setting() {
+        assert!(error_of(&config(&[])).contains("0 members"));
+        assert!(error_of(&config(&["10.0.0.1:1", "[fd00::2]:1"])).contains("family"));
+        assert!(error_of(&config(&["10.0.0.1:1", "10.0.0.1:1"])).contains("share"));
+        assert!(error_of(&config(&["0.0.0.0:1"])).contains("reach"));
         for (addr, instead) in [
             ("10.0.0.1:0", "a non-zero port"),
             ("[::]:1", "unicast"),
@@ -437,20 +437,20 @@ mod tests {
             ("[::ffff:10.0.0.1]:7", "use 10.0.0.1:7"),
             ("[fe80::1]:1", "fd00::/8"),
         ] {
-            let said = refusal(&config(&[addr]));
-            assert!(said.contains(addr) && said.contains(instead), "{said}");
+            let message = error_of(&config(&[addr]));
+            assert!(message.contains(addr) && message.contains(instead), "{message}");
         }
         let mut c = config(&["10.0.0.1:1"]);
         c.log_slots = 1000;
-        assert!(refusal(&c).contains("power of two"));
+        assert!(error_of(&c).contains("power of two"));
         let mut c = config(&["10.0.0.1:1"]);
         c.me = ReplicaId(3);
-        assert!(refusal(&c).contains("member 3 of 1"));
+        assert!(error_of(&c).contains("member 3 of 1"));
         let mut c = config(&["[fd00::1]:1"]);
         c.payload_bytes_max = Some(8873);
-        assert!(refusal(&c).contains("8872"));
+        assert!(error_of(&c).contains("8872"));
         (c.payload_bytes_max, c.slot_payload_bytes) = (None, Some(8873));
-        assert!(refusal(&c).contains("slot_payload_bytes 8873"));
+        assert!(error_of(&c).contains("slot_payload_bytes 8873"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What can fail: what, on what, and what to try.
+//! The crate's error type.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -135,7 +135,7 @@ fn bind_hint(source: &io::Error) -> &'static str {
 }
 
 impl Error {
-    /// For `map_err` on a system call.
+    /// Returns a closure that wraps a system call's error, for `map_err`.
     pub(crate) fn io(what: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { what, source }
     }

@@ -94,7 +94,7 @@
 //! - A payload has at most 1392 bytes over IPv4 and 1372 over IPv6, or 7500 more with jumbo frames
 //!   ([`config::EndpointConfig::payload_bytes_max`]). A larger one is rejected before anything is sent.
 //! - Fragments, and packets with IP options or in-frame VLAN tags, are left to the network stack.
-//! - By default, an ack means that the op is in memory. With [`Endpoint::keep_log`], it survives a process
+//! - By default, an ack means that the op is in memory. With [`Endpoint::pin_log`], it survives a process
 //!   crash. With [`Acks::ByCaller`](config::Acks::ByCaller), you can sync it to disk first.
 //! - Without keys ([`auth`]), only source addresses are checked, so the network must prevent spoofing. Keys
 //!   authenticate members, and [`config::EndpointConfig::client_keys`] clients. Keys can also [encrypt](auth#encryption).
@@ -108,7 +108,7 @@ pub mod types;
 
 #[cfg(target_os = "linux")]
 pub mod inspect;
-pub mod kept;
+pub mod pinned_log;
 pub mod privileges;
 #[cfg(target_os = "linux")]
 pub mod probe;
@@ -123,13 +123,13 @@ pub mod quorum;
 #[doc(hidden)]
 pub mod abi;
 #[doc(hidden)]
-pub mod answers;
-#[doc(hidden)]
 pub mod clock;
 #[doc(hidden)]
-pub mod courtesy;
+pub mod cpu_yield;
 #[doc(hidden)]
 pub mod model;
+#[doc(hidden)]
+pub mod read_cache;
 #[doc(hidden)]
 pub mod rules;
 #[doc(hidden)]
@@ -142,6 +142,7 @@ pub mod words;
 #[cfg(ebpf)]
 mod attach;
 mod backend;
+mod compat;
 mod error;
 #[cfg(ebpf)]
 mod libbpf;
@@ -158,7 +159,7 @@ pub use abi::{MEMBERS_MAX, Verdict};
 pub use attach::{PassStub, attach_pass_stub};
 #[cfg(feature = "tokio")]
 pub use endpoint::AsyncEndpoint;
-pub use endpoint::{Choice, Endpoint, Event, Keeping, Patience, Round};
+pub use endpoint::{Choice, Endpoint, Event, PersistRequest, Round, WakePolicy};
 pub use error::{Error, Result};
 #[cfg(target_os = "linux")]
 pub use net::Direction;
@@ -169,7 +170,10 @@ pub use stats::{Stats, Traffic};
 #[doc(inline)]
 pub use words::GateState;
 
-/// Compiles the example of the package's page.
+#[doc(hidden)]
+pub use crate::compat::root::*;
+
+/// Compiles the example in the README.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct Readme;

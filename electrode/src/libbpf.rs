@@ -10,6 +10,6 @@ pub(crate) fn check(result: i32) -> io::Result<()> {
 /// # Safety
 /// `result` must be an error, or a new descriptor that nothing else owns.
 pub(crate) unsafe fn owned_fd(result: i32) -> io::Result<OwnedFd> {
-    // SAFETY: the caller's promise.
+    // SAFETY: guaranteed by the caller.
     check(result).map(|()| unsafe { OwnedFd::from_raw_fd(result) })
 }

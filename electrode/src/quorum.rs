@@ -1,27 +1,25 @@
-//! Thresholds and recounts; no I/O, no packets.
+//! Quorum arithmetic.
 //!
-//! The bits and packets of a round are hints (L4): what is committed is recounted here, from each
-//! member's highest acknowledged op. A threshold of zero is refused rather than met at once, as
-//! everywhere zero means "no" (D1).
+//! These functions derive the commit number from each member's match index (L4). A threshold of zero is never
+//! reached, so that an uninitialised value commits nothing (D1).
 
 use crate::abi;
 use crate::types::{OpNumber, ReplicaId, ReplicaSet};
 
-/// How many of `members` are needed so that any two such groups overlap: more than half.
+/// Returns the size of a majority of `members`.
 pub fn majority(members: usize) -> usize {
     members / 2 + 1
 }
 
-/// How many members may be lost before a majority is: f of 2f + 1.
+/// Returns how many members can fail while a majority remains: f of 2f + 1.
 pub fn tolerated_failures(members: usize) -> usize {
     members.saturating_sub(1) / 2
 }
 
-/// The highest op that at least `threshold` of `voters` have acknowledged, 0 if there is none.
+/// Returns the highest op that at least `threshold` of `voters` have acknowledged, or 0.
 ///
-/// `acked[i]` is the highest op that member i acknowledged in this view and epoch; acks are cumulative
-/// (F9), so that one number says it all. The leader's own entry is its own (durable) length (L4).
-/// Voters without an entry have acknowledged nothing.
+/// `acked[i]` is member i's match index in this view and epoch (F9). The leader's own entry is its last
+/// durable op (L4). A missing entry counts as 0.
 pub fn quorum_point(acked: &[OpNumber], voters: ReplicaSet, threshold: usize) -> OpNumber {
     let mut ops = [OpNumber(0); abi::MEMBERS_MAX];
     let mut count = 0;
@@ -36,8 +34,7 @@ pub fn quorum_point(acked: &[OpNumber], voters: ReplicaSet, threshold: usize) ->
     ops[threshold - 1]
 }
 
-/// What a leader that holds ops up to `own` may commit: the quorum point with its own vote in it, and
-/// never beyond its own log, whatever the others claim.
+/// Returns the highest op that a leader whose log ends at `own` may commit. The result never exceeds `own`.
 ///
 /// `threshold` includes the leader's vote.
 pub fn commit_point(
@@ -55,7 +52,7 @@ pub fn commit_point(
     quorum_point(&all, voters.with(me), threshold).min(own)
 }
 
-/// Whether `votes` complete a round: distinct members of `voters` only.
+/// Returns whether `votes` includes at least `threshold` of `voters`.
 pub fn is_quorum(votes: ReplicaSet, voters: ReplicaSet, threshold: usize) -> bool {
     threshold != 0 && votes.intersection(voters).len() >= threshold
 }
@@ -65,8 +62,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The definition, word for word: try every op that anybody named and count who holds it.
-    fn quorum_point_by_trial(acked: &[OpNumber], voters: ReplicaSet, threshold: usize) -> OpNumber {
+    /// A brute-force reference implementation.
+    fn naive_quorum_point(acked: &[OpNumber], voters: ReplicaSet, threshold: usize) -> OpNumber {
         let mut best = OpNumber(0);
         for candidate in acked {
             let mut holders = 0;
@@ -99,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn quorum_point_reads_like_the_paper() {
+    fn quorum_point_examples() {
         let three = ReplicaSet::all(3);
         assert_eq!(quorum_point(&ops(&[9, 7, 5]), three, 2), OpNumber(7));
         assert_eq!(quorum_point(&ops(&[9, 0, 0]), three, 2), OpNumber(0));
@@ -111,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_commits_nothing_that_it_does_not_hold() {
+    fn commit_point_is_bounded_by_own_log() {
         let three = ReplicaSet::all(3);
         assert_eq!(commit_point(&ops(&[0, 9, 9]), ReplicaId(0), OpNumber(4), three, 2), OpNumber(4));
         assert_eq!(commit_point(&ops(&[0, 3, 0]), ReplicaId(0), OpNumber(4), three, 2), OpNumber(3));
@@ -128,12 +125,12 @@ mod tests {
             let (acked, voters) = (ops(&acked), ReplicaSet::from_mask(mask));
             prop_assert_eq!(
                 quorum_point(&acked, voters, threshold),
-                quorum_point_by_trial(&acked, voters, threshold)
+                naive_quorum_point(&acked, voters, threshold)
             );
         }
 
         #[test]
-        fn bits_and_maxima_tell_the_same(
+        fn is_quorum_agrees_with_quorum_point(
             acked in proptest::collection::vec(0u64..6, 1..=7),
             mask in 0u32..128,
             threshold in 0usize..=7,

@@ -1,7 +1,6 @@
-//! Inner part: the decisions of the fast path, pure: no packets, no memory, no clock.
+//! Internal: the fast path's decisions, as pure functions.
 //!
-//! The kernel programs, their model (`crate::model`) and the handlers of the `udp` backend ask the same
-//! questions in the same order:
+//! The kernel programs, their model (`crate::model`) and the endpoint all apply these checks:
 //!
 //! 1. [`admit_config`] (F1), after [`crate::wire::parse`]
 //! 2. [`admit_gate`] (F2, L2)
@@ -9,8 +8,7 @@
 //! 4. [`admit_leader`] (F4) for Prepare and Commit, [`admit_voter`] (L2) for PrepareOk
 //! 5. [`append_decision`] (F5, F6, F8), or [`merge_max`] and [`vote_decision`] (L2, L3)
 //!
-//! Nobody is admitted by an answer that this module does not give. `Err` carries the verdict that ends
-//! the packet's way.
+//! `Err` holds the verdict of a rejected packet.
 
 use std::net::SocketAddr;
 
@@ -18,7 +16,10 @@ use crate::abi::{Header, Kind, Verdict};
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use crate::words::{self, GateState, GateWord};
 
-/// F1: group and configuration hash are ours.
+#[doc(hidden)]
+pub use crate::compat::rules::*;
+
+/// Checks the group and configuration hash (F1).
 pub fn admit_config(header: &Header, group: u32, config_hash: u64) -> Result<(), Verdict> {
     if header.group.get() == group && header.config_hash.get() == config_hash {
         Ok(())
@@ -27,7 +28,7 @@ pub fn admit_config(header: &Header, group: u32, config_hash: u64) -> Result<(),
     }
 }
 
-/// F2, L2: the gate is open for packets of this kind. Messages need no gate.
+/// Checks that the gate is open for this kind of packet (F2, L2). Messages need no gate.
 pub fn admit_gate(kind: Kind, state: GateState) -> Result<(), Verdict> {
     match (kind, state) {
         (Kind::Message, _)
@@ -37,7 +38,7 @@ pub fn admit_gate(kind: Kind, state: GateState) -> Result<(), Verdict> {
     }
 }
 
-/// F3: the message's view is ours.
+/// Checks that the packet belongs to the current view (F3).
 pub fn admit_view(ours: View, theirs: View) -> Result<(), Verdict> {
     match theirs.cmp(&ours) {
         std::cmp::Ordering::Less => Err(Verdict::DropViewOld),
@@ -46,8 +47,8 @@ pub fn admit_view(ours: View, theirs: View) -> Result<(), Verdict> {
     }
 }
 
-/// F4: Prepare and Commit come from the view's leader, from where that member lives, in the life that we know
-/// of: a leader that came back without its state would count what was acknowledged to the one before (L11).
+/// Checks that a Prepare or Commit has the leader's ID, address and expected incarnation (F4). A leader that
+/// restarted without its state must not get acks for its previous incarnation's ops (L11).
 pub fn admit_leader(
     leader: ReplicaId,
     members: &[SocketAddr],
@@ -56,13 +57,12 @@ pub fn admit_leader(
     from: SocketAddr,
 ) -> Result<(), Verdict> {
     let known = header.sender == leader.0
-        && lives_at(members, header.sender, from)
+        && has_address(members, header.sender, from)
         && incarnation_counts(expected(leader), header.incarnation.get());
     if known { Ok(()) } else { Err(Verdict::DropSource) }
 }
 
-/// L2: an ack comes from a member, from where it lives, in the life that we know of; never from
-/// ourselves. `expected` holds each member's incarnation; zero matches nobody (D1).
+/// Checks that an ack has another member's ID, address and expected incarnation (L2), and returns that member.
 pub fn admit_voter(
     me: ReplicaId,
     members: &[SocketAddr],
@@ -70,7 +70,7 @@ pub fn admit_voter(
     header: &Header,
     from: SocketAddr,
 ) -> Result<ReplicaId, Verdict> {
-    if !lives_at(members, header.sender, from) {
+    if !has_address(members, header.sender, from) {
         return Err(Verdict::DropSource);
     }
     let sender = ReplicaId(header.sender);
@@ -80,7 +80,7 @@ pub fn admit_voter(
     Ok(sender)
 }
 
-/// L16: where logs end is asked and told by other members, as acks are given.
+/// Like [`admit_voter`], for an AskTail or Tail (L16).
 pub fn admit_peer(
     me: ReplicaId,
     members: &[SocketAddr],
@@ -91,21 +91,21 @@ pub fn admit_peer(
     admit_voter(me, members, expected, header, from).map_err(|_| Verdict::DropSource)
 }
 
-/// Whether an ack of a member's life `theirs` counts where `expected` is awaited.
+/// Returns whether a packet's incarnation is the expected one. Zero matches none (D1).
 pub fn incarnation_counts(expected: u32, theirs: u32) -> bool {
     expected != 0 && expected == theirs
 }
 
-fn lives_at(members: &[SocketAddr], sender: u8, from: SocketAddr) -> bool {
-    members.get(usize::from(sender)).is_some_and(|home| same_address(*home, from))
+fn has_address(members: &[SocketAddr], sender: u8, from: SocketAddr) -> bool {
+    members.get(usize::from(sender)).is_some_and(|addr| same_address(*addr, from))
 }
 
-/// Address and port agree; an IPv4 address equals its mapped form, scope and flow label do not count.
+/// Compares addresses and ports. An IPv4 address equals its mapped form, and the scope and flow label are ignored.
 pub fn same_address(a: SocketAddr, b: SocketAddr) -> bool {
     a.port() == b.port() && a.ip().to_canonical() == b.ip().to_canonical()
 }
 
-/// What is known of a slot before it is written.
+/// The fields of a slot that decide whether it can be reused.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SlotTag {
     /// Gate epoch under which it was written, 0 for never.
@@ -114,7 +114,7 @@ pub struct SlotTag {
     pub last: OpNumber,
 }
 
-/// A Prepare, as far as the log cares.
+/// The range and size of a Prepare.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct Incoming {
     /// First op.
@@ -125,7 +125,7 @@ pub struct Incoming {
     pub payload_bytes: usize,
 }
 
-/// The log that the Prepare meets.
+/// The state of the log when a Prepare arrives.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct LogState {
     /// The gate word: epoch and tail.
@@ -134,24 +134,24 @@ pub struct LogState {
     pub slot: SlotTag,
     /// Slots of ops up to here may be reused.
     pub released: OpNumber,
-    /// Where acks wait for an fsync: the last op that is durable in this epoch. `None`: memory is enough.
+    /// The last durable op of this epoch, or `None` if acks do not wait for an fsync.
     pub durable: Option<OpNumber>,
-    /// Payload room of a slot.
+    /// Payload capacity of a slot.
     pub slot_payload_bytes: usize,
 }
 
-/// What a Prepare is to the log.
+/// The decision about a Prepare.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Append {
-    /// F5: the next batch, and there is room: log it.
+    /// F5: the next batch, which is logged.
     New,
-    /// F8: held already: acknowledge exactly `last`, write nothing.
+    /// F8: already logged, and acknowledged again up to its own `last`.
     Duplicate,
-    /// F8: held, but not durable yet: say nothing.
+    /// F8: already logged but not yet durable, so not acknowledged.
     NotDurable,
     /// F5: ops before it are missing.
     Gap,
-    /// F5: partly new; batches are never cut.
+    /// F5: partly new. Batches are never split.
     Overlap,
     /// F6: the payload exceeds the slot.
     TooLarge,
@@ -160,7 +160,7 @@ pub enum Append {
 }
 
 impl Append {
-    /// The verdict of a Prepare that is neither logged nor acknowledged.
+    /// Returns the verdict if the Prepare is neither logged nor acknowledged.
     pub fn refusal(self) -> Option<Verdict> {
         match self {
             Self::New | Self::Duplicate => None,
@@ -173,7 +173,7 @@ impl Append {
     }
 }
 
-/// F5, F6, F8 in the order of the kernel program: position, size, room.
+/// Checks the position, size and slot, in the kernel program's order (F5, F6, F8).
 pub fn append_decision(log: &LogState, batch: Incoming) -> Append {
     match position(log.gate.op, batch.first, batch.last) {
         Append::Duplicate => duplicate(batch.last, log.durable),
@@ -183,7 +183,7 @@ pub fn append_decision(log: &LogState, batch: Incoming) -> Append {
     }
 }
 
-/// F5: where a batch lies relative to the tail: `New`, `Duplicate`, `Gap` or `Overlap`.
+/// Classifies a batch relative to the tail, as `New`, `Duplicate`, `Gap` or `Overlap` (F5).
 pub fn position(tail: OpNumber, first: OpNumber, last: OpNumber) -> Append {
     if last <= tail {
         Append::Duplicate
@@ -196,71 +196,69 @@ pub fn position(tail: OpNumber, first: OpNumber, last: OpNumber) -> Append {
     }
 }
 
-/// F8: whether a duplicate may be acknowledged.
+/// Decides whether a duplicate may be acknowledged (F8).
 pub fn duplicate(last: OpNumber, durable: Option<OpNumber>) -> Append {
     if durable.is_none_or(|durable| last <= durable) { Append::Duplicate } else { Append::NotDurable }
 }
 
-/// F6: a slot is free if it is of an older opening (all of that was drained) or its op is released.
+/// Checks that a slot is free: it is released, or from an earlier epoch and thus drained (F6).
 pub fn room(epoch: Epoch, slot: SlotTag, released: OpNumber) -> Append {
     if slot.epoch == epoch && slot.last > released { Append::Full } else { Append::New }
 }
 
-/// F8: a duplicate is acknowledged only if the gate, loaded again, is the opening that admitted it.
-pub fn still_open(loaded: GateWord, again: GateWord) -> bool {
-    again.state == GateState::Follow && loaded.epoch == again.epoch
+/// Returns whether the gate is still open in the epoch that admitted the packet (F8).
+pub fn still_open(loaded: GateWord, current: GateWord) -> bool {
+    current.state == GateState::Follow && loaded.epoch == current.epoch
 }
 
-/// F10, L2: the tagged word that replaces `word` once `op` was seen in `epoch`; `None` if it stays.
+/// Returns the tagged word for `epoch` and `op` if it is greater than `word` (F10, L2).
 ///
-/// The greater word wins, epoch before op: a program that still runs in an older epoch can neither
-/// overwrite nor block a newer one, whether user space zeroed the word at the opening or not. When the
-/// epoch wraps user space zeroes the words after a grace period (U1).
+/// The epoch is in the high bits, so a stalled program of an older epoch can neither overwrite nor block a
+/// newer one. When the epoch wraps, user space zeroes the words after a grace period (U1).
 pub fn merge_max(word: u64, epoch: Epoch, op: OpNumber) -> Option<u64> {
     let merged = words::tagged(epoch, op);
     (merged > word).then_some(merged)
 }
 
-/// U9: which word a packet of the leader can raise, and to what: a Commit counts, a Prepare brings ops. One that
-/// raises it is a sign of life; others anybody can have kept.
-pub fn news(header: &Header) -> News {
+/// Returns the progress that a leader's packet shows. It counts as a heartbeat only if that is a new maximum (U9).
+pub fn progress(header: &Header) -> Progress {
     match header.kind() {
-        Some(Kind::Commit) => News::Count(header.round_tag.get()),
-        _ => News::Op(header.last()),
+        Some(Kind::Commit) => Progress::Count(header.round_tag.get()),
+        _ => Progress::Op(header.last()),
     }
 }
 
-/// U9: what a packet of the leader may say for the first time.
+/// The number by which a leader's packet is distinguished from a replay (U9).
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum News {
-    /// An op that it has prepared.
+pub enum Progress {
+    /// A Prepare's last op.
     Op(OpNumber),
-    /// The count of its Commits.
+    /// A Commit's sequence number.
     Count(u64),
 }
 
-/// F10: what user space may apply: the commit number seen in this opening, as far as it was drained.
+/// Returns the last op that is both committed in this epoch and drained (F10).
 pub fn commit_to_apply(commit_word: u64, epoch: Epoch, drained: OpNumber) -> OpNumber {
     words::op_in_epoch(commit_word, epoch).min(drained)
 }
 
-/// L2: an ack echoes the leader's own opening, with or without the mark of an encrypted payload.
+/// Checks that an ack echoes the leader's current epoch, ignoring the encryption bit (L2).
 pub fn admit_leader_epoch(gate: Epoch, echoed: Epoch) -> Result<(), Verdict> {
     if gate.0 == echoed.0 & !crate::abi::EPOCH_ENCRYPTED { Ok(()) } else { Err(Verdict::DropVoteStale) }
 }
 
-/// L2: whether an op can have been acknowledged in this opening at all: the slot that its round had carries it,
-/// or since then a later one. Without this bound one forged ack would stand for every op to come.
+/// Returns whether op `last` can have been sent in this epoch: its round slot holds it or a later op (L2).
+/// Without this check, one forged ack could cover all future ops.
 pub fn was_sent(vote: u64, round_op: OpNumber, epoch: Epoch, last: OpNumber) -> bool {
     vote >> crate::abi::VOTE_EPOCH_SHIFT == u64::from(epoch.0) && last <= round_op
 }
 
-/// The round that an ack meets (slot `last mod window`).
+/// A copy of the round in slot `last mod window`.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RoundState {
     /// `{epoch, op, voters}`.
     pub vote: u64,
-    /// The op in full: those 2^19 apart look alike in the word.
+    /// The full op number. The vote word holds only its low 19 bits.
     pub op: OpNumber,
     /// View of the round.
     pub view: View,
@@ -277,11 +275,11 @@ pub struct RoundState {
 pub struct Vote {
     /// The word with the vote in it.
     pub word: u64,
-    /// L3: where this vote puts the round.
+    /// The vote's effect on the round (L3).
     pub tally: Tally,
 }
 
-/// L3: what one vote does to a round.
+/// The number of votes in a round, relative to its threshold (L3).
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Tally {
     /// More are needed.
@@ -292,10 +290,10 @@ pub enum Tally {
     Above,
 }
 
-/// L2, L3: whether the ack in `header` counts in `round`, and what it does.
+/// Decides whether the ack in `header` counts in `round` (L2, L3).
 ///
-/// Read the vote word before the rest of the round, and swap against that word: the rest then belongs
-/// to it, for user space invalidates the word before it changes anything (L1).
+/// Read the vote word before the other fields, and CAS against that value. A successful CAS proves that the
+/// fields were consistent, because user space invalidates the word before it changes them (L1).
 pub fn vote_decision(round: &RoundState, epoch: Epoch, header: &Header) -> Result<Vote, Verdict> {
     let last = header.last();
     let same_round = words::vote_is_for(round.vote, epoch, last)

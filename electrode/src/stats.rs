@@ -1,4 +1,4 @@
-//! What an endpoint has counted.
+//! An endpoint's counters.
 
 use crate::abi::{Kind, Verdict};
 use crate::net::socket::SocketStats;
@@ -24,8 +24,8 @@ impl Traffic {
         self.prepares + self.acks + self.commits + self.messages + self.outside
     }
 
-    /// Notes `n` datagrams with a member at the other end.
-    pub(crate) fn note(&mut self, kind: Kind, n: u64) {
+    /// Counts `n` datagrams to or from a member.
+    pub(crate) fn add(&mut self, kind: Kind, n: u64) {
         *match kind {
             Kind::Prepare => &mut self.prepares,
             Kind::PrepareOk => &mut self.acks,
@@ -52,7 +52,7 @@ pub struct Stats {
     pub logged_by_kernel: u64,
     /// Batches that user space logged.
     pub logged_by_user: u64,
-    /// Times that user space took the log over (U8).
+    /// Times that user space froze the kernel log in order to append (U8).
     pub taken_over: u64,
     /// Datagrams that are not valid Electrode packets.
     pub malformed: u64,
@@ -74,17 +74,17 @@ pub struct Stats {
 }
 
 impl Stats {
-    /// System calls made through the endpoint.
+    /// Returns the number of system calls made through the endpoint.
     pub fn syscalls(&self) -> u64 {
         self.socket.syscalls + self.waits
     }
 
-    /// Count of one kernel verdict.
+    /// Returns the count of one kernel verdict.
     pub fn kernel(&self, verdict: Verdict) -> u64 {
         self.kernel.iter().find(|(v, _)| *v == verdict).map_or(0, |(_, n)| *n)
     }
 
-    pub(crate) fn refuse(&mut self, verdict: Verdict) {
+    pub(crate) fn count_refused(&mut self, verdict: Verdict) {
         match self.refused.iter_mut().find(|(v, _)| *v == verdict) {
             Some((_, n)) => *n += 1,
             None => self.refused.push((verdict, 1)),

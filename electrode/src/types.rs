@@ -12,7 +12,7 @@ use crate::abi;
 pub struct View(pub u64);
 
 impl View {
-    /// The view after this one.
+    /// Returns the next view.
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
@@ -24,18 +24,18 @@ impl View {
 pub struct OpNumber(pub u64);
 
 impl OpNumber {
-    /// The op after this one.
+    /// Returns the next op.
     pub fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 }
 
-/// Identifies one opening of the gate. The range is 1..=8191 (D1).
+/// Identifies the period from opening the gate to freezing it. The range is 1..=8191 (D1).
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u16);
 
 impl Epoch {
-    /// Whether this `leader_epoch` of a header or log slot marks the payload as encrypted.
+    /// Returns whether this `leader_epoch` of a header or log slot marks the payload as encrypted.
     pub(crate) fn marks_encrypted(self) -> bool {
         self.0 & crate::abi::EPOCH_ENCRYPTED != 0
     }
@@ -43,7 +43,7 @@ impl Epoch {
     /// Largest epoch: 13 bits of the gate word.
     pub const MAX: u16 = (1 << abi::EPOCH_BITS) - 1;
 
-    /// The next epoch; wraps from [`Epoch::MAX`] to 1.
+    /// Returns the next epoch, wrapping from [`Epoch::MAX`] to 1.
     pub fn next(self) -> Self {
         if self.0 >= Self::MAX { Self(1) } else { Self(self.0 + 1) }
     }
@@ -54,7 +54,7 @@ impl Epoch {
 pub struct ReplicaId(pub u8);
 
 impl ReplicaId {
-    /// The index as `usize`, for tables.
+    /// Returns the ID as an index.
     pub fn index(self) -> usize {
         usize::from(self.0)
     }
@@ -68,64 +68,64 @@ impl ReplicaSet {
     /// The empty set.
     pub const EMPTY: Self = Self(BitArray::ZERO);
 
-    /// Members `0..members`.
+    /// Returns the set `0..members`.
     pub fn all(members: usize) -> Self {
         assert!(members <= abi::MEMBERS_MAX);
         (0..members).map(|i| ReplicaId(i as u8)).collect()
     }
 
-    /// From the mask used on the wire: bit i is member i.
+    /// Creates a set from a mask in which bit i is member i.
     pub fn from_mask(mask: u32) -> Self {
         Self(BitArray::new([mask]))
     }
 
-    /// The mask used on the wire.
+    /// Returns the mask used on the wire.
     pub fn mask(self) -> u32 {
         self.0.data[0]
     }
 
-    /// This set with `id` in it.
+    /// Returns this set with `id` added.
     #[must_use]
     pub fn with(mut self, id: ReplicaId) -> Self {
         self.0.set(id.index(), true);
         self
     }
 
-    /// This set without `id`.
+    /// Returns this set with `id` removed.
     #[must_use]
     pub fn without(mut self, id: ReplicaId) -> Self {
         self.0.set(id.index(), false);
         self
     }
 
-    /// Whether `id` is in the set; false for an index that no member can have.
+    /// Returns whether `id` is in the set. An out-of-range ID never is.
     pub fn contains(self, id: ReplicaId) -> bool {
         self.0.get(id.index()).is_some_and(|bit| *bit)
     }
 
-    /// Number of members in the set.
+    /// Returns the number of members in the set.
     pub fn len(self) -> usize {
         self.mask().count_ones() as usize
     }
 
-    /// Whether the set is empty.
+    /// Returns whether the set is empty.
     pub fn is_empty(self) -> bool {
         self.mask() == 0
     }
 
-    /// Members in both sets.
+    /// Returns the members in both sets.
     #[must_use]
     pub fn intersection(self, other: Self) -> Self {
         Self::from_mask(self.mask() & other.mask())
     }
 
-    /// Members of this set that are not in `other`.
+    /// Returns the members of this set that are not in `other`.
     #[must_use]
     pub fn difference(self, other: Self) -> Self {
         Self::from_mask(self.mask() & !other.mask())
     }
 
-    /// Members in ascending order.
+    /// Iterates over the members in ascending order.
     pub fn iter(self) -> impl Iterator<Item = ReplicaId> {
         let mut mask = self.mask();
         std::iter::from_fn(move || {

@@ -1,20 +1,18 @@
-//! Inner part: pure codec of the header: what is sent, and what is believed of what arrives (F1).
+//! Internal: construction and validation of packet headers (F1).
 //!
 //! | kind | first, last | commit | targets | payload |
 //! |---|---|---|---|---|
-//! | Prepare | the batch, `1 <= first <= last` | highest committed op known | whom it is for | the batch |
-//! | PrepareOk | `last` is acknowledged; `first` is echoed and means nothing | 0 | the leader that it answers | none |
-//! | Commit | 0, 0 | highest committed op known | whom it is for | none |
-//! | Message | 0, 0; of a piece: where it begins, how long the whole is | 0 | whom it is for; 0: no member | the application's |
-//! | AskTail | `first` is the life of who asks | 0 | whom it is for | none |
-//! | Tail | `first` is echoed, as `round_tag` is; the log ends in `last` | 0 | who asked | none |
+//! | Prepare | the batch, `1 <= first <= last` | commit number | the recipients | the batch |
+//! | PrepareOk | `last` is acknowledged; `first` is echoed but unused | 0 | the leader | none |
+//! | Commit | 0, 0 | commit number | the recipients | none |
+//! | Message | 0, 0; in a fragment, offset and total length | 0 | the recipients, or 0 | any |
+//! | AskTail | `first` is the requester's incarnation | 0 | the recipients | none |
+//! | Tail | `first` is echoed; `last` is the log's tail | 0 | the requester | none |
 //!
-//! In a Commit and in a Message of a member, `round_tag` counts what the sender has sent of these: an old one is
-//! told from news by it (U9). A Message has no `leader_epoch`, but what a kernel answers a client has
-//! [`TOLD_BY_KERNEL`](crate::answers::TOLD_BY_KERNEL).
+//! In a member's Commit or Message, `round_tag` is a sequence number for replay protection (U9). In a
+//! response from the kernel read cache, `leader_epoch` is [`FROM_KERNEL`](crate::read_cache::FROM_KERNEL).
 //!
-//! Ops that the fast path packs into tagged words must fit 48 bits, or a forged op would come out of
-//! the word as another one; [`parse`] refuses them.
+//! [`parse`] rejects ops of more than 48 bits, which a tagged word would truncate.
 
 use thiserror::Error;
 use zerocopy::FromBytes;
@@ -22,20 +20,20 @@ use zerocopy::FromBytes;
 use crate::abi::{self, Header, Kind};
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 
-/// What all headers of one sender share.
+/// The header fields that identify a sender.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
     /// Consensus group.
     pub group: u32,
     /// Hash of what all members must agree on.
     pub config_hash: u64,
-    /// Who sends; `None` for a client.
+    /// The sending member, or `None` for a client.
     pub sender: Option<ReplicaId>,
-    /// Life of the sender.
+    /// Incarnation of the sender.
     pub incarnation: u32,
 }
 
-/// What defines the ops of one Prepare; a resend repeats it (L6).
+/// The header fields that identify a Prepare's batch. A resend repeats them (L6).
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
     /// View in which the leader ordered the ops.
@@ -73,7 +71,7 @@ impl Origin {
         }
     }
 
-    fn of_batch(&self, kind: Kind, batch: &Batch) -> Header {
+    fn batch_header(&self, kind: Kind, batch: &Batch) -> Header {
         Header {
             view: batch.view.0.into(),
             first: batch.first.0.into(),
@@ -84,7 +82,7 @@ impl Origin {
         }
     }
 
-    /// A Prepare of `batch` with `payload_bytes` of payload behind it.
+    /// Builds the header of a Prepare.
     pub fn prepare(
         &self,
         batch: &Batch,
@@ -97,22 +95,20 @@ impl Origin {
             commit: commit.0.into(),
             targets: targets.mask().into(),
             payload_bytes: payload_bytes.into(),
-            ..self.of_batch(Kind::Prepare, batch)
+            ..self.batch_header(Kind::Prepare, batch)
         }
     }
 
-    /// The ack that says "I hold 1..=`batch.last` as the leader of `batch.view` ordered them" (F9), to that leader.
+    /// Builds a cumulative ack of ops `1..=batch.last` in `batch.view` (F9).
     ///
-    /// View, leader epoch and round tag are those of a Prepare of the view (`first` is, too, but nobody reads it: an
-    /// ack is cumulative). The commit number is 0, not echoed: a follower has no say in what is committed, and a
-    /// leader must not take its own claim back for news. No payload follows.
+    /// The view, leader epoch and round tag must come from a Prepare of that view. The commit number is not
+    /// echoed, because a leader must never learn it from a follower.
     pub fn prepare_ok(&self, batch: &Batch, leader: Option<ReplicaId>) -> Header {
         let leader = leader.map_or(ReplicaSet::EMPTY, |leader| ReplicaSet::EMPTY.with(leader));
-        Header { targets: leader.mask().into(), ..self.of_batch(Kind::PrepareOk, batch) }
+        Header { targets: leader.mask().into(), ..self.batch_header(Kind::PrepareOk, batch) }
     }
 
-    /// A Commit: the commit number of a leader that has nothing to prepare (F10). Its count, in `round_tag`, is the
-    /// endpoint's business.
+    /// Builds a Commit (F10). The endpoint adds the sequence number.
     pub fn commit(&self, view: View, leader_epoch: Epoch, commit: OpNumber, targets: ReplicaSet) -> Header {
         Header {
             view: view.0.into(),
@@ -123,7 +119,7 @@ impl Origin {
         }
     }
 
-    /// The question where logs end in `view` (L16). Life and `number` come back, so no answer fits another question.
+    /// Builds an AskTail (L16). The response echoes the incarnation and `number`, which ties it to this request.
     pub fn ask_tail(&self, view: View, number: u64, targets: ReplicaSet) -> Header {
         Header {
             view: view.0.into(),
@@ -134,7 +130,7 @@ impl Origin {
         }
     }
 
-    /// A Message with `payload_bytes` of the application's payload.
+    /// Builds the header of an application message.
     pub fn message(&self, view: View, targets: ReplicaSet, payload_bytes: u16) -> Header {
         Header {
             view: view.0.into(),
@@ -145,13 +141,11 @@ impl Origin {
     }
 }
 
-/// The ack by which `me` answers `prepare`, to its sender.
+/// Builds the ack for `prepare`.
 ///
-/// It is `prepare` with as little changed as possible, for the kernel turns the packet round in place: besides what
-/// [`Origin::prepare_ok`] takes of the batch, group, configuration hash and key are echoed.
-///
-/// `last` is the Prepare's own `last` when the kernel answers (F8); user space may acknowledge more with
-/// the newest Prepare of the view (after an fsync, or U7).
+/// The kernel rewrites the packet in place, so the ack also echoes the group, configuration hash and key
+/// slot. The kernel always acknowledges the Prepare's own `last` (F8), whereas user space may acknowledge a
+/// different op (U7).
 pub fn prepare_ok(prepare: &Header, me: ReplicaId, incarnation: u32, last: OpNumber) -> Header {
     let (group, config_hash) = (prepare.group.get(), prepare.config_hash.get());
     let me = Origin { group, config_hash, sender: Some(me), incarnation };
@@ -159,23 +153,23 @@ pub fn prepare_ok(prepare: &Header, me: ReplicaId, incarnation: u32, last: OpNum
     Header { flags: prepare.flags & abi::FLAG_KEY_1, ..ack }
 }
 
-/// The answer of `me` to `question`: its log ends in `last` (L16). It is made as an ack is.
-pub fn tail(question: &Header, me: ReplicaId, incarnation: u32, last: OpNumber) -> Header {
-    Header { kind: Kind::Tail as u8, ..prepare_ok(question, me, incarnation, last) }
+/// Builds the response to an AskTail, for a log that ends at `last` (L16).
+pub fn tail(request: &Header, me: ReplicaId, incarnation: u32, last: OpNumber) -> Header {
+    Header { kind: Kind::Tail as u8, ..prepare_ok(request, me, incarnation, last) }
 }
 
 impl Header {
-    /// The kind, if it is one that this version knows.
+    /// Returns the kind, or `None` if it is unknown.
     pub fn kind(&self) -> Option<Kind> {
         Kind::from_wire(self.kind)
     }
 
-    /// The sender as a member; `None` for a client and for any index that no member can have.
+    /// Returns the sending member, or `None` for a client or an out-of-range ID.
     pub fn sender(&self) -> Option<ReplicaId> {
         (usize::from(self.sender) < abi::MEMBERS_MAX).then_some(ReplicaId(self.sender))
     }
 
-    /// Which of the two keys the tag was made with, 0 or 1.
+    /// Returns the slot of the tag's key, 0 or 1.
     pub fn key_slot(&self) -> usize {
         usize::from(self.flags & abi::FLAG_KEY_1 != 0)
     }
@@ -184,32 +178,32 @@ impl Header {
         self.flags = self.flags & !abi::FLAG_KEY_1 | if slot == 1 { abi::FLAG_KEY_1 } else { 0 };
     }
 
-    /// View of the sender.
+    /// Returns the sender's view.
     pub fn view(&self) -> View {
         View(self.view.get())
     }
 
-    /// First op of the batch.
+    /// Returns the first op of the batch.
     pub fn first(&self) -> OpNumber {
         OpNumber(self.first.get())
     }
 
-    /// Last op of the batch, or the op acknowledged.
+    /// Returns the last op of the batch, or the acknowledged op.
     pub fn last(&self) -> OpNumber {
         OpNumber(self.last.get())
     }
 
-    /// Highest committed op that the sender knows.
+    /// Returns the sender's commit number.
     pub fn commit(&self) -> OpNumber {
         OpNumber(self.commit.get())
     }
 
-    /// The leader's gate epoch.
+    /// Returns the leader's gate epoch.
     pub fn leader_epoch(&self) -> Epoch {
         Epoch(self.leader_epoch.get())
     }
 
-    /// What defines the ops of a Prepare.
+    /// Returns the fields that identify the batch.
     pub fn batch(&self) -> Batch {
         Batch {
             view: self.view(),
@@ -221,13 +215,13 @@ impl Header {
     }
 }
 
-/// Why a datagram is not one of ours (F1). All of them count as `pass_malformed`.
+/// The reason why a datagram is invalid (F1). All of them count as `pass_malformed`.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Error)]
 pub enum WireError {
     /// Shorter than a header.
     #[error("{bytes} bytes are too short for a header of {}", abi::HEADER_BYTES)]
     TooShort {
-        /// What arrived.
+        /// The datagram's length.
         bytes: usize,
     },
     /// Not this protocol.
@@ -245,15 +239,15 @@ pub enum WireError {
     /// Header and datagram disagree about the payload.
     #[error("header declares {declared} payload bytes, but {actual} follow")]
     Length {
-        /// What the header says.
+        /// The length in the header.
         declared: u16,
-        /// What is there.
+        /// The actual length.
         actual: usize,
     },
-    /// Only Prepares and Messages carry anything.
+    /// Only Prepares and Messages may have a payload.
     #[error("a {0:?} must not have a payload")]
     UnexpectedPayload(Kind),
-    /// A Prepare without ops, or backwards.
+    /// A Prepare's range of ops is empty or starts at 0.
     #[error("ops {first}..={last} are not a valid batch")]
     Batch {
         /// `first` of the header.
@@ -261,7 +255,7 @@ pub enum WireError {
         /// `last` of the header.
         last: OpNumber,
     },
-    /// More than a tagged word holds.
+    /// A number does not fit in a tagged word.
     #[error("op {0} does not fit in {bits} bits", bits = abi::OP_BITS)]
     OpTooLarge(OpNumber),
 }
@@ -274,7 +268,7 @@ pub fn parse(datagram: &[u8]) -> Result<(&Header, &[u8]), WireError> {
     Ok((header, &payload[..header.payload_bytes.get().into()]))
 }
 
-/// The checks of [`parse`] on a header that `payload_bytes` bytes follow.
+/// Applies the checks of [`parse`] to a header that is followed by `payload_bytes` bytes.
 pub fn check(header: &Header, payload_bytes: usize) -> Result<Kind, WireError> {
     if header.magic.get() != abi::MAGIC {
         return Err(WireError::Magic(header.magic.get()));
@@ -284,12 +278,12 @@ pub fn check(header: &Header, payload_bytes: usize) -> Result<Kind, WireError> {
     }
     let kind = header.kind().ok_or(WireError::Kind(header.kind))?;
     let known =
-        abi::FLAG_KEY_1 | if kind == Kind::Prepare { abi::FLAG_ACK_LATER | abi::FLAG_FILLED } else { 0 };
+        abi::FLAG_KEY_1 | if kind == Kind::Prepare { abi::FLAG_ACK_LATER | abi::FLAG_PADDED } else { 0 };
     if header.flags & !known != 0 {
         return Err(WireError::Flags(header.flags));
     }
     let declared = usize::from(header.payload_bytes.get());
-    if declared > payload_bytes || declared < payload_bytes && header.flags & abi::FLAG_FILLED == 0 {
+    if declared > payload_bytes || declared < payload_bytes && header.flags & abi::FLAG_PADDED == 0 {
         return Err(WireError::Length { declared: header.payload_bytes.get(), actual: payload_bytes });
     }
     if kind == Kind::Message {
@@ -303,9 +297,9 @@ pub fn check(header: &Header, payload_bytes: usize) -> Result<Kind, WireError> {
     } else if payload_bytes != 0 {
         return Err(WireError::UnexpectedPayload(kind));
     }
-    // What a Commit counts is kept in a tagged word too (U9).
-    let count = if kind == Kind::Commit { header.round_tag.get() } else { 0 };
-    for op in [header.last(), header.commit(), OpNumber(count)] {
+    // A Commit's sequence number must also fit in a tagged word (U9).
+    let seq = if kind == Kind::Commit { header.round_tag.get() } else { 0 };
+    for op in [header.last(), header.commit(), OpNumber(seq)] {
         if op.0 >> abi::OP_BITS != 0 {
             return Err(WireError::OpTooLarge(op));
         }

@@ -1,11 +1,11 @@
-//! Inner part: the words that kernel and user space change by compare-and-swap, as values (`paper-notes/wire-format.md`).
+//! Internal: the encoding of the 64-bit words that the kernel and user space share (`paper-notes/wire-format.md`).
 //!
 //! | word | layout, high bits first |
 //! |---|---|
 //! | gate | `state:2, busy:1, epoch:13, op:48` |
 //! | tagged op | `0:3, epoch:13, op:48` |
 //! | vote | `epoch:13, op:19, voters:32` |
-//! | hardware address | `0:15, valid:1, mac:48` |
+//! | MAC address | `0:15, valid:1, mac:48` |
 
 use crate::abi;
 use crate::types::{Epoch, OpNumber, ReplicaSet};
@@ -14,7 +14,7 @@ const OP_MASK: u64 = (1 << abi::OP_BITS) - 1;
 const EPOCH_MASK: u64 = (1 << abi::EPOCH_BITS) - 1;
 const VOTE_OP_MASK: u64 = (1 << abi::VOTE_OP_BITS) - 1;
 
-/// The word of a hardware address, its first byte lowest; zero where there is none.
+/// Encodes a MAC address with its first byte lowest, or `None` as zero.
 pub fn mac_word(mac: Option<[u8; 6]>) -> u64 {
     mac.map_or(0, |m| abi::MAC_VALID | u64::from_le_bytes([m[0], m[1], m[2], m[3], m[4], m[5], 0, 0]))
 }
@@ -38,7 +38,7 @@ pub struct GateWord {
     pub state: GateState,
     /// A kernel program is filling a slot (F7).
     pub busy: bool,
-    /// Number of this opening.
+    /// The current epoch.
     pub epoch: Epoch,
     /// Tail: last contiguous op in the kernel log.
     pub op: OpNumber,
@@ -48,7 +48,7 @@ impl GateWord {
     /// The zero word.
     pub const ZERO: Self = Self { state: GateState::Frozen, busy: false, epoch: Epoch(0), op: OpNumber(0) };
 
-    /// From the word in shared memory. The unused fourth state reads as `Frozen`.
+    /// Decodes the word. The unused fourth state reads as `Frozen`.
     pub fn unpack(word: u64) -> Self {
         Self {
             state: match word >> abi::STATE_SHIFT {
@@ -62,7 +62,7 @@ impl GateWord {
         }
     }
 
-    /// The word for shared memory.
+    /// Encodes the word.
     pub fn pack(self) -> u64 {
         (self.state as u64) << abi::STATE_SHIFT
             | u64::from(self.busy) << abi::BUSY_SHIFT
@@ -70,27 +70,27 @@ impl GateWord {
     }
 }
 
-/// An op tagged with the epoch in which it was seen.
+/// Tags an op with the epoch in which it was seen.
 pub fn tagged(epoch: Epoch, op: OpNumber) -> u64 {
     (u64::from(epoch.0) & EPOCH_MASK) << abi::OP_BITS | op.0 & OP_MASK
 }
 
-/// The op of a tagged word if it belongs to `epoch`, else op 0.
+/// Returns the op of a tagged word, or 0 if it belongs to another epoch.
 pub fn op_in_epoch(word: u64, epoch: Epoch) -> OpNumber {
     if word >> abi::OP_BITS == u64::from(epoch.0) { OpNumber(word & OP_MASK) } else { OpNumber(0) }
 }
 
-/// A vote word without votes.
+/// Returns a vote word without votes.
 pub fn vote_word(epoch: Epoch, op: OpNumber) -> u64 {
     (u64::from(epoch.0) & EPOCH_MASK) << abi::VOTE_EPOCH_SHIFT | (op.0 & VOTE_OP_MASK) << abi::VOTE_OP_SHIFT
 }
 
-/// The voters in a vote word.
+/// Returns the members that have voted.
 pub fn voters_of(vote: u64) -> ReplicaSet {
     ReplicaSet::from_mask(vote as u32)
 }
 
-/// Whether a vote word is for this epoch and op (L2); ops 2^19 apart look alike, windows are smaller.
+/// Returns whether a vote word is for this epoch and op (L2). It compares 19 bits of the op, which covers any window.
 pub fn vote_is_for(vote: u64, epoch: Epoch, op: OpNumber) -> bool {
     vote & !0xffff_ffff == vote_word(epoch, op)
 }
@@ -109,7 +109,7 @@ mod tests {
         }
 
         #[test]
-        fn votes_of_another_round_are_told_apart(e in 1u16..=Epoch::MAX, op in 1u64..1 << 40, bits: u32) {
+        fn vote_word_identifies_its_round(e in 1u16..=Epoch::MAX, op in 1u64..1 << 40, bits: u32) {
             let vote = vote_word(Epoch(e), OpNumber(op)) | u64::from(bits);
             prop_assert!(vote_is_for(vote, Epoch(e), OpNumber(op)));
             prop_assert!(!vote_is_for(vote, Epoch(e).next(), OpNumber(op)));

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Terms {
+struct LeaseRequest {
     lease_ms: u32,
     #[serde(default)]
     wait_ms: u32,
@@ -44,11 +44,16 @@ async fn counts(State(node): State<Node<Queue>>) -> Result<Outcome, Failure> {
 }
 
 /// A waiting worker causes no traffic: it writes again only when this member's state has a job.
-async fn lease(State(node): State<Node<Queue>>, Json(terms): Json<Terms>) -> Result<Outcome, Failure> {
-    let (deadline, writer) = (Instant::now() + Duration::from_millis(terms.wait_ms.into()), node.writer());
+async fn lease(
+    State(node): State<Node<Queue>>,
+    Json(request): Json<LeaseRequest>,
+) -> Result<Outcome, Failure> {
+    let (deadline, writer) = (Instant::now() + Duration::from_millis(request.wait_ms.into()), node.writer());
     loop {
-        let outcome =
-            writer.write(Command::Lease { lease_ms: terms.lease_ms.into() }).await.map_err(write_failure)?;
+        let outcome = writer
+            .write(Command::Lease { lease_ms: request.lease_ms.into() })
+            .await
+            .map_err(write_failure)?;
         let Outcome::Empty = outcome else { return Ok(outcome) };
         let ready = async {
             // An older state could still show the job that another worker has taken.
@@ -65,9 +70,11 @@ async fn lease(State(node): State<Node<Queue>>, Json(terms): Json<Terms>) -> Res
 async fn extend(
     State(node): State<Node<Queue>>,
     Path((id, attempt)): Path<(u64, u64)>,
-    Json(terms): Json<Terms>,
+    Json(request): Json<LeaseRequest>,
 ) -> Result<Outcome, Failure> {
-    node.write(Command::Extend { id, attempt, lease_ms: terms.lease_ms.into() }).await.map_err(write_failure)
+    node.write(Command::Extend { id, attempt, lease_ms: request.lease_ms.into() })
+        .await
+        .map_err(write_failure)
 }
 
 async fn complete(

@@ -5,7 +5,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 pub const PAYLOAD_BYTES_MAX: usize = 64 << 10;
-/// An estimate of the memory that a job takes beside its payload.
+/// Estimated memory overhead of a job, excluding its payload.
 const JOB_BYTES: u64 = 256;
 
 #[derive(Clone, Serialize, Deserialize)]

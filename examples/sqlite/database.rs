@@ -112,7 +112,8 @@ impl Database {
         if self.writer.is_autocommit() { self.execute("BEGIN") } else { Ok(0) }
     }
 
-    /// Fails only if other members may succeed.
+    /// Runs a client's statements. Deterministic SQL errors become responses; only errors local to this
+    /// member are returned as `Err`.
     fn run(&self, connection: &Connection, request: &Statements) -> Result<Response, MachineError> {
         self.is_restricted.store(true, Relaxed);
         let result = run_statements(connection, request);
@@ -265,7 +266,7 @@ fn is_denied(context: &AuthContext<'_>, writes: bool) -> bool {
     }
 }
 
-/// Whether other members may have succeeded.
+/// Returns whether the error is specific to this member, so that others may have succeeded.
 fn is_local(error: &MachineError, may_write: bool) -> bool {
     use ErrorCode::*;
     let code = error.downcast_ref().and_then(rusqlite::Error::sqlite_error_code);

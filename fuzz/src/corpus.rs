@@ -1,31 +1,30 @@
-//! Inputs that are kept: `corpus/TARGET.txt`, a line each, and `regressions/TARGET/*`, a file each.
+//! The stored inputs: one per line in `corpus/TARGET.txt`, and one per file in `regressions/TARGET/`.
 //!
-//! A line is the input with everything escaped that is not plain ASCII (`std::ascii::escape_default`), so that
-//! what is text can be read and differences can be seen.
+//! Lines are escaped with `std::ascii::escape_default`, so that text inputs and diffs stay readable.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The directory of this crate, as it was when it was built.
-pub fn home() -> PathBuf {
+/// Returns this crate's directory at build time.
+pub fn crate_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Where the corpus of a target is.
+/// Returns the path of a target's corpus.
 pub fn file(target: &str) -> PathBuf {
-    home().join("corpus").join(format!("{target}.txt"))
+    crate_dir().join("corpus").join(format!("{target}.txt"))
 }
 
-/// Where inputs are that once broke a target.
+/// Returns the directory of inputs on which a target once failed.
 pub fn regressions(target: &str) -> PathBuf {
-    home().join("regressions").join(target)
+    crate_dir().join("regressions").join(target)
 }
 
-/// The corpus of a target; empty if there is none yet.
+/// Reads a target's corpus. A missing file counts as empty.
 ///
 /// # Errors
-/// If it cannot be read, or a line is none that [`write()`] wrote.
+/// If the file cannot be read or contains an invalid escape.
 pub fn read(target: &str) -> io::Result<Vec<Vec<u8>>> {
     let path = file(target);
     let text = match fs::read_to_string(&path) {
@@ -41,10 +40,10 @@ pub fn read(target: &str) -> io::Result<Vec<Vec<u8>>> {
     text.lines().enumerate().map(line).collect()
 }
 
-/// Replaces the corpus of a target; shortest first, none twice.
+/// Replaces a target's corpus, sorted by length and without duplicates.
 ///
 /// # Errors
-/// If it cannot be written.
+/// If the file cannot be written.
 pub fn write(target: &str, mut inputs: Vec<Vec<u8>>) -> io::Result<()> {
     inputs.sort_by(|a, b| (a.len(), a).cmp(&(b.len(), b)));
     inputs.dedup();
@@ -52,10 +51,10 @@ pub fn write(target: &str, mut inputs: Vec<Vec<u8>>) -> io::Result<()> {
     fs::write(file(target), text)
 }
 
-/// The files of a directory and their names, by name; none if it is not there.
+/// Returns the paths and contents of the files in `dir`, sorted by path. A missing directory counts as empty.
 ///
 /// # Errors
-/// If one cannot be read.
+/// If a file cannot be read.
 pub fn files(dir: &Path) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
     let entries = match fs::read_dir(dir) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -66,7 +65,7 @@ pub fn files(dir: &Path) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
     paths.into_iter().map(|path| fs::read(&path).map(|bytes| (path, bytes))).collect()
 }
 
-/// What `escape_ascii` made a line of.
+/// Reverses `escape_ascii`.
 fn unescape(line: &str) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(line.len());
     let mut rest = line.as_bytes();
@@ -94,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_byte_is_kept() {
+    fn escaping_round_trips() {
         let all: Vec<u8> = (0..=255).collect();
         assert_eq!(unescape(&all.escape_ascii().to_string()), Some(all));
         assert_eq!(unescape(r"a\q"), None);

@@ -1,15 +1,14 @@
-//! Fuzz targets: every parser that meets bytes from outside, with what must hold of it beyond "no panic".
+//! Fuzz targets for every parser of external input. They check properties beyond the absence of panics.
 //!
-//! A [`Target`] is a function of an input that panics if a property is broken. Three things run it:
+//! A [`Target`] takes an input and panics if a property is violated. There are three runners:
 //!
-//! | | feedback | when |
+//! | runner | inputs | run by |
 //! |---|---|---|
-//! | `tests/replay.rs` | none: the kept corpus as it is | `cargo test` |
-//! | [`mutate`], the program `electrode-fuzz run` | none: mutations of the kept corpus, by seed | `scripts/test` |
-//! | the program `engine` (feature `engine`), libFuzzer | coverage | `scripts/fuzz` |
+//! | `tests/replay.rs` | the stored corpus | `cargo test` |
+//! | `electrode-fuzz run` | seeded mutations of the corpus ([`mutate`]) | `scripts/test` |
+//! | `engine` (feature `engine`) | coverage-guided, by libFuzzer | `scripts/fuzz` |
 //!
-//! The corpus ([`corpus`]) is what libFuzzer found worth keeping, one text file a target; inputs that once broke a
-//! target are files of their own in `regressions/`. [`memory`] bounds what a parser may take.
+//! [`corpus`] stores the inputs that libFuzzer selected and those that once failed. [`memory`] bounds a parser's allocations.
 
 pub mod corpus;
 pub mod memory;

@@ -1,5 +1,4 @@
-//! Runs fuzz targets on mutations of the kept corpus, and keeps that corpus. `scripts/fuzz` is the coverage-guided
-//! way and calls this to unpack and pack.
+//! Runs fuzz targets on mutations of the stored corpus, and packs and unpacks that corpus for `scripts/fuzz`.
 
 use std::fs;
 use std::io;
@@ -15,11 +14,11 @@ use electrode_fuzz::{ALL, Target, corpus, targets};
 #[command(about = "Fuzz targets for every Electrode parser that reads external input")]
 struct Cli {
     #[command(subcommand)]
-    command: Verb,
+    command: Command,
 }
 
 #[derive(Subcommand)]
-enum Verb {
+enum Command {
     /// List all targets.
     List,
     /// Run seeded mutations of the stored corpus, without coverage feedback.
@@ -64,7 +63,7 @@ enum Verb {
 }
 
 fn main() -> ExitCode {
-    match act(Cli::parse().command) {
+    match dispatch(Cli::parse().command) {
         Ok(code) => code,
         Err(error) => {
             eprintln!("electrode-fuzz: {error}");
@@ -73,20 +72,20 @@ fn main() -> ExitCode {
     }
 }
 
-fn act(verb: Verb) -> io::Result<ExitCode> {
-    match verb {
-        Verb::List => ALL.iter().for_each(|target| println!("{}", target.name)),
-        Verb::Run { targets, executions, seed } => return run(&targets, executions, seed),
-        Verb::Check { target, files } => {
+fn dispatch(command: Command) -> io::Result<ExitCode> {
+    match command {
+        Command::List => ALL.iter().for_each(|target| println!("{}", target.name)),
+        Command::Run { targets, executions, seed } => return run(&targets, executions, seed),
+        Command::Check { target, files } => {
             let target = find(&target)?;
             for file in files {
                 println!("{}", file.display());
                 (target.run)(&fs::read(file)?);
             }
         }
-        Verb::BytesMax { target } => println!("{}", find(&target)?.bytes_max),
-        Verb::Unpack { target, dir, dictionary } => unpack(find(&target)?, &dir, &dictionary)?,
-        Verb::Pack { target, dir } => {
+        Command::BytesMax { target } => println!("{}", find(&target)?.bytes_max),
+        Command::Unpack { target, dir, dictionary } => unpack(find(&target)?, &dir, &dictionary)?,
+        Command::Pack { target, dir } => {
             let inputs = corpus::files(&dir)?.into_iter().map(|(_, bytes)| bytes).collect();
             corpus::write(find(&target)?.name, inputs)?;
         }
@@ -103,33 +102,30 @@ fn run(names: &[String], executions: Option<u64>, seed: u64) -> io::Result<ExitC
         [] => ALL.iter().map(|target| find(target.name)).collect::<io::Result<Vec<_>>>()?,
         names => names.iter().map(|name| find(name)).collect::<io::Result<_>>()?,
     };
-    // Two targets at a time where there are two processors: each is one thread.
+    // Targets are single-threaded, so run one per CPU.
     let workers = std::thread::available_parallelism().map_or(1, usize::from);
     let next = std::sync::atomic::AtomicUsize::new(0);
     let work = || -> io::Result<bool> {
-        let mut good = true;
+        let mut passed = true;
         while let Some(target) = chosen.get(next.fetch_add(1, std::sync::atomic::Ordering::Relaxed)) {
-            good &= run_one(target, executions.unwrap_or(target.thousands * 1000), seed)?;
+            passed &= run_one(target, executions.unwrap_or(target.kilo_executions * 1000), seed)?;
         }
-        Ok(good)
+        Ok(passed)
     };
     let results: Vec<io::Result<bool>> = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..workers).map(|_| scope.spawn(work)).collect();
-        threads
-            .into_iter()
-            .map(|thread| thread.join().expect("inputs that break a target are caught"))
-            .collect()
+        threads.into_iter().map(|thread| thread.join().expect("panics in targets are caught")).collect()
     });
-    let good = results.into_iter().collect::<io::Result<Vec<bool>>>()?;
-    Ok(if good.into_iter().all(|good| good) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let passed = results.into_iter().collect::<io::Result<Vec<bool>>>()?;
+    Ok(if passed.into_iter().all(|passed| passed) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// False if an input broke the target; that input is kept as a regression.
+/// Returns `false` if the target failed on an input, which is then saved as a regression.
 fn run_one(target: &'static Target, executions: u64, seed: u64) -> io::Result<bool> {
-    let kept = kept(target)?;
-    let mut mutator = Mutator::new(target, &kept, seed);
-    let began = Instant::now();
-    let mut told = began;
+    let inputs = initial_inputs(target)?;
+    let mut mutator = Mutator::new(target, &inputs, seed);
+    let started = Instant::now();
+    let mut last_report = started;
     for done in 0..executions {
         let input = mutator.next_input();
         if std::panic::catch_unwind(|| (target.run)(&input)).is_err() {
@@ -140,36 +136,36 @@ fn run_one(target: &'static Target, executions: u64, seed: u64) -> io::Result<bo
             println!("FAILED: {}: the input was saved as {}", target.name, path.display());
             return Ok(false);
         }
-        if told.elapsed() >= Duration::from_secs(10) {
-            told = Instant::now();
+        if last_report.elapsed() >= Duration::from_secs(10) {
+            last_report = Instant::now();
             println!("{}: {done} of {executions} executions", target.name);
         }
     }
-    let seconds = began.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     println!(
         "{}: {executions} executions of mutations of {} inputs in {seconds:.1} s",
         target.name,
-        kept.len()
+        inputs.len()
     );
     Ok(true)
 }
 
-/// Everything that there is to begin with.
-fn kept(target: &Target) -> io::Result<Vec<Vec<u8>>> {
-    let mut kept = (target.seeds)();
-    kept.extend(corpus::read(target.name)?);
-    kept.extend(corpus::files(&corpus::regressions(target.name))?.into_iter().map(|(_, bytes)| bytes));
-    Ok(kept)
+fn initial_inputs(target: &Target) -> io::Result<Vec<Vec<u8>>> {
+    let mut initial_inputs = (target.seeds)();
+    initial_inputs.extend(corpus::read(target.name)?);
+    initial_inputs
+        .extend(corpus::files(&corpus::regressions(target.name))?.into_iter().map(|(_, bytes)| bytes));
+    Ok(initial_inputs)
 }
 
 fn unpack(target: &Target, dir: &Path, dictionary: &Path) -> io::Result<()> {
     fs::create_dir_all(dir)?;
-    for (number, input) in kept(target)?.iter().enumerate() {
+    for (number, input) in initial_inputs(target)?.iter().enumerate() {
         fs::write(dir.join(format!("kept-{number:05}")), input)?;
     }
     let entry = |word: &&[u8]| {
         let bytes: String = word.iter().map(|byte| format!("\\x{byte:02x}")).collect();
         format!("\"{bytes}\"\n")
     };
-    fs::write(dictionary, target.words.iter().map(entry).collect::<String>())
+    fs::write(dictionary, target.dictionary.iter().map(entry).collect::<String>())
 }

@@ -1,31 +1,31 @@
-//! How much memory a piece of code holds at its worst: a length field must not allocate what it claims.
+//! Measures peak allocation, to catch parsers that trust a length field.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 thread_local! {
-    /// Bytes that this thread has allocated and not freed, and the most that was since [`held`] last asked.
+    /// This thread's allocated bytes, and their maximum since [`measure_peak`] last reset it.
     static LIVE: Cell<isize> = const { Cell::new(0) };
     static PEAK: Cell<isize> = const { Cell::new(0) };
 }
 
-/// The system's allocator, counting.
-struct Counting;
+/// Wraps the system allocator and counts bytes per thread.
+struct CountingAllocator;
 
 #[global_allocator]
-static COUNTING: Counting = Counting;
+static COUNTING: CountingAllocator = CountingAllocator;
 
 fn count(bytes: isize) {
-    // A thread that is ending counts no more.
+    // Thread-locals are unavailable while the thread exits.
     let _ = LIVE.try_with(|live| {
         live.set(live.get() + bytes);
         let _ = PEAK.try_with(|peak| peak.set(peak.get().max(live.get())));
     });
 }
 
-// SAFETY: every call goes to `System` with the same arguments; counting touches no memory of the allocation, and
-// its thread-locals are initialised without one.
-unsafe impl GlobalAlloc for Counting {
+// SAFETY: every call is forwarded to `System` unchanged. Counting does not touch the allocation, and its
+// thread-locals are initialised without allocating.
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size() as isize);
         // SAFETY: the caller keeps the contract of `alloc`.
@@ -39,7 +39,7 @@ unsafe impl GlobalAlloc for Counting {
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
-        // Old and new may be there at once while it moves.
+        // Both blocks can exist during the move.
         count(bytes as isize);
         count(-(layout.size() as isize));
         // SAFETY: the caller keeps the contract of `realloc`.
@@ -53,20 +53,20 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// What `work` returns, and the most bytes that it held at a time beyond those held before.
-pub fn held<T>(work: impl FnOnce() -> T) -> (T, usize) {
+/// Runs `work` and returns its result and its peak allocation in bytes.
+pub fn measure_peak<T>(work: impl FnOnce() -> T) -> (T, usize) {
     let before = LIVE.get();
     PEAK.set(before);
     let result = work();
     (result, usize::try_from(PEAK.get() - before).unwrap_or(0))
 }
 
-/// What `work` returns.
+/// Runs `work` and returns its result.
 ///
 /// # Panics
-/// If it held more than `bytes_max` at a time.
+/// If its peak allocation exceeds `bytes_max`.
 pub fn bounded<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T {
-    let (result, bytes) = held(work);
+    let (result, bytes) = measure_peak(work);
     assert!(
         bytes <= bytes_max,
         "peak allocation of {bytes} bytes exceeds the limit of {bytes_max} for this input"
@@ -79,17 +79,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_held_is_counted() {
-        assert_eq!(held(|| ()).1, 0);
-        assert_eq!(held(|| drop(vec![0u8; 1000])).1, 1000);
-        let (kept, bytes) = held(|| [vec![0u8; 300], vec![0u8; 500]]);
-        assert_eq!((kept.len(), bytes), (2, 800));
-        assert_eq!(held(move || drop(kept)).1, 0);
+    fn measures_peak_allocation() {
+        assert_eq!(measure_peak(|| ()).1, 0);
+        assert_eq!(measure_peak(|| drop(vec![0u8; 1000])).1, 1000);
+        let (buffers, bytes) = measure_peak(|| [vec![0u8; 300], vec![0u8; 500]]);
+        assert_eq!((buffers.len(), bytes), (2, 800));
+        assert_eq!(measure_peak(move || drop(buffers)).1, 0);
     }
 
     #[test]
     #[should_panic = "peak allocation of"]
-    fn a_length_that_is_trusted_is_noticed() {
+    fn excessive_allocation_panics() {
         let claimed = 1 << 30;
         bounded(4096, || Vec::<u8>::with_capacity(claimed));
     }

@@ -1,10 +1,10 @@
-//! Inputs a few changes away from kept ones, by seed: what can be had where no coverage is told.
+//! Seeded mutation of corpus inputs, for fuzzing without coverage feedback.
 
 use fastrand::Rng;
 
 use crate::Target;
 
-/// Numbers at the edges of fields.
+/// Boundary values of integer fields.
 const EDGES: [u64; 16] = [
     0,
     1,
@@ -24,38 +24,38 @@ const EDGES: [u64; 16] = [
     u64::MAX,
 ];
 
-/// Makes inputs for one target.
+/// An input generator for one target.
 pub struct Mutator<'a> {
     target: &'a Target,
-    kept: &'a [Vec<u8>],
+    corpus: &'a [Vec<u8>],
     rng: Rng,
 }
 
 impl<'a> Mutator<'a> {
-    /// Of these inputs; the same ones for the same seed.
+    /// Creates a mutator whose output depends only on its arguments.
     ///
     /// # Panics
-    /// If there are none.
-    pub fn new(target: &'a Target, kept: &'a [Vec<u8>], seed: u64) -> Self {
-        assert!(!kept.is_empty(), "{}: nothing to mutate", target.name);
-        Self { target, kept, rng: Rng::with_seed(seed) }
+    /// If the corpus is empty.
+    pub fn new(target: &'a Target, corpus: &'a [Vec<u8>], seed: u64) -> Self {
+        assert!(!corpus.is_empty(), "{}: nothing to mutate", target.name);
+        Self { target, corpus, rng: Rng::with_seed(seed) }
     }
 
-    /// The next input.
+    /// Returns the next input.
     pub fn next_input(&mut self) -> Vec<u8> {
         let mut input = self.pick().clone();
         for _ in 0..1 << self.rng.u32(..4) {
-            self.change(&mut input);
+            self.mutate(&mut input);
         }
         input.truncate(self.target.bytes_max);
         input
     }
 
     fn pick(&mut self) -> &'a Vec<u8> {
-        &self.kept[self.rng.usize(..self.kept.len())]
+        &self.corpus[self.rng.usize(..self.corpus.len())]
     }
 
-    fn change(&mut self, input: &mut Vec<u8>) {
+    fn mutate(&mut self, input: &mut Vec<u8>) {
         let at = self.rng.usize(..=input.len());
         let end = at + self.rng.usize(..=(input.len() - at).min(16));
         match self.rng.u32(..12) {
@@ -85,8 +85,8 @@ impl<'a> Mutator<'a> {
                 let copy = input[at..end].to_vec();
                 overwrite(input, to, &copy);
             }
-            7 | 8 if !self.target.words.is_empty() => {
-                let word = self.target.words[self.rng.usize(..self.target.words.len())];
+            7 | 8 if !self.target.dictionary.is_empty() => {
+                let word = self.target.dictionary[self.rng.usize(..self.target.dictionary.len())];
                 if self.rng.bool() {
                     input.splice(at..at, word.iter().copied());
                 } else {
@@ -109,9 +109,9 @@ impl<'a> Mutator<'a> {
 }
 
 fn overwrite(input: &mut [u8], at: usize, bytes: &[u8]) {
-    let room = &mut input[at..];
-    let count = room.len().min(bytes.len());
-    room[..count].copy_from_slice(&bytes[..count]);
+    let destination = &mut input[at..];
+    let count = destination.len().min(bytes.len());
+    destination[..count].copy_from_slice(&bytes[..count]);
 }
 
 #[cfg(test)]
@@ -120,10 +120,10 @@ mod tests {
     use crate::ALL;
 
     #[test]
-    fn the_same_seed_makes_the_same_inputs() {
-        let kept = [b"some input".to_vec(), b"another".to_vec()];
+    fn inputs_depend_only_on_seed() {
+        let corpus = [b"some input".to_vec(), b"another".to_vec()];
         let inputs = |seed| {
-            let mut mutator = Mutator::new(&ALL[0], &kept, seed);
+            let mut mutator = Mutator::new(&ALL[0], &corpus, seed);
             (0..1000).map(|_| mutator.next_input()).collect::<Vec<_>>()
         };
         assert_eq!(inputs(1), inputs(1));

@@ -1,11 +1,11 @@
-//! The kept corpus on every target, without any fuzzer: what `cargo test` runs.
+//! Replays the stored corpus, regressions and seeds of every target.
 
 use electrode_fuzz::{ALL, Target, corpus};
 
 fn replay(target: &Target) {
-    let kept = corpus::read(target.name).unwrap();
-    assert!(kept.len() >= 10, "{}: a corpus of {}", target.name, kept.len());
-    for (line, input) in kept.iter().enumerate() {
+    let inputs = corpus::read(target.name).unwrap();
+    assert!(inputs.len() >= 10, "{}: a corpus of {}", target.name, inputs.len());
+    for (line, input) in inputs.iter().enumerate() {
         run(target, input, &format!("line {} of the corpus", line + 1));
     }
     for (path, input) in corpus::files(&corpus::regressions(target.name)).unwrap() {
@@ -16,9 +16,9 @@ fn replay(target: &Target) {
     }
 }
 
-fn run(target: &Target, input: &[u8], what: &str) {
+fn run(target: &Target, input: &[u8], label: &str) {
     if let Err(panic) = std::panic::catch_unwind(|| (target.run)(input)) {
-        eprintln!("{}: {what}: {}", target.name, input.escape_ascii());
+        eprintln!("{}: {label}: {}", target.name, input.escape_ascii());
         std::panic::resume_unwind(panic);
     }
 }
@@ -31,7 +31,7 @@ macro_rules! replay {
         })*
 
         #[test]
-        fn no_target_is_left_out() {
+        fn every_target_is_replayed() {
             assert_eq!([$(stringify!($name)),*], ALL.map(|target| target.name));
         }
     };
@@ -39,12 +39,12 @@ macro_rules! replay {
 
 replay!(resp, cluster_config, wal, batch, frame, snapshot, peer_message, client_message, wire);
 
-/// A file that belongs to no target is replayed by nobody.
+/// A file without a target would never be replayed.
 #[test]
 fn every_file_has_its_target() {
-    let home = corpus::home();
+    let crate_dir = corpus::crate_dir();
     for (dir, suffix) in [("corpus", ".txt"), ("regressions", "")] {
-        for entry in std::fs::read_dir(home.join(dir)).unwrap() {
+        for entry in std::fs::read_dir(crate_dir.join(dir)).unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();
             let target = name.strip_suffix(suffix).unwrap_or_else(|| panic!("{dir}/{name}"));
             assert!(electrode_fuzz::targets::find(target).is_some() || name == "README.md", "{dir}/{name}");

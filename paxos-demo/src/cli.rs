@@ -1,4 +1,4 @@
-//! The command line: names, options and exit codes that scripts rely on.
+//! Command-line parsing and dispatch. Scripts rely on the subcommand names, options and exit codes.
 
 mod adopt;
 mod backup;
@@ -8,6 +8,7 @@ mod choices;
 mod client;
 mod client_key;
 pub mod commands;
+pub(crate) mod connect;
 mod get;
 mod hints;
 mod key;
@@ -17,8 +18,7 @@ mod log;
 mod member;
 pub(crate) mod network;
 pub mod privileges;
-mod proof;
-pub(crate) mod reach;
+mod process;
 mod recover;
 mod reload;
 mod replica;
@@ -41,33 +41,36 @@ pub use backup::{BackupArgs, BackupError};
 pub use check::{CheckArgs, CheckError};
 pub use choices::{BackendChoice, FastPathArgs, GroupArgs, HookChoice, Switch, TcChoice};
 pub use client::{ClientArgs, ClientRequestArgs};
+pub use connect::ReachError;
 pub use key::KeyArgs;
 #[cfg(not(electrode_server))]
 pub use lab::*;
 pub use log::LogFormat;
 pub use member::{MemberArgs, MemberError, MemberRequestArgs};
-pub use reach::ReachError;
 pub use reload::{ReloadArgs, ReloadError};
 pub use replica::ReplicaArgs;
 pub use rescue::RescueError;
 pub use restore::{RestoreArgs, RestoreError};
-pub use status::Moment;
+pub use status::WaitCondition;
 pub use stop_replica::{StopArgs, StopError};
 
-/// Exit code: done.
+#[doc(hidden)]
+pub use crate::compat::renamed::cli::*;
+
+/// Exit code for success.
 pub const EXIT_DONE: u8 = 0;
-/// Exit code: failed, or a wrong result.
+/// Exit code for a failure or an incorrect result.
 pub const EXIT_FAILED: u8 = 1;
-/// Exit code: wrong use. clap exits with the same.
+/// Exit code for a usage error, the same as clap's.
 pub const EXIT_USAGE: u8 = 2;
-/// Exit code of `client get`: there is no such key.
+/// Exit code of `client get` if the key does not exist.
 pub const EXIT_NO_KEY: u8 = 3;
 
 /// Multi-Paxos (Viewstamped Replication) over Electrode: reference replica, demo and benchmark.
 #[derive(Debug, Parser)]
 #[command(name = "paxos-demo", version, arg_required_else_help = true)]
 pub struct Cli {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: Command,
 }
@@ -88,7 +91,7 @@ enum Program {
 
 /// Parses the arguments of this process, runs the subcommand and returns the exit code.
 pub fn main() -> u8 {
-    let program = Program::command().mut_subcommand("member", member::LaterRequest::augment_subcommands);
+    let program = Program::command().mut_subcommand("member", member::ExtraRequest::augment_subcommands);
     let program = program.mut_subcommand("replica", |command| command.arg(replica::join_flag()));
     #[cfg(not(electrode_server))]
     let program = program
@@ -102,7 +105,7 @@ pub fn main() -> u8 {
         return commands::exit_code(result.map(|()| EXIT_DONE), None);
     }
     if let Some(member) = matches.subcommand_matches("member")
-        && let Ok(request) = member::LaterRequest::from_arg_matches(member)
+        && let Ok(request) = member::ExtraRequest::from_arg_matches(member)
     {
         let config = member.get_one::<std::path::PathBuf>("config").expect("it has a default");
         return commands::client_exit_code(request.run(member).map(|()| EXIT_DONE), config);

@@ -1,5 +1,7 @@
 //! Paths of earlier releases. The crate root re-exports them, hidden from the documentation.
 
+pub(crate) mod renamed;
+
 pub use crate::cli::{commands, privileges, serve, stop};
 #[cfg(not(electrode_server))]
 pub use crate::lab::{bench, cluster, demo, failover, groups, load, measure, report, soak, workload};

@@ -1,4 +1,4 @@
-//! Whole groups: kept up on this machine, loaded, measured, killed; [`load`] takes one that is elsewhere.
+//! Local clusters, benchmarks and fault tests. [`load`] also works with a remote group.
 
 pub mod bench;
 pub mod cluster;

@@ -14,7 +14,7 @@
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-// The standard ones panic once nobody reads the output any more: that must end no replica, and no cluster.
+// The standard macros panic if the output is closed, which must not stop a replica or a cluster.
 #[cfg(not(test))]
 macro_rules! println {
     ($($text:tt)*) => {{
@@ -30,7 +30,7 @@ macro_rules! eprintln {
 
 static OUTPUT_LOST: AtomicBool = AtomicBool::new(false);
 
-/// Whoever stops reading has read enough; a disk that is full has lost something.
+/// Records a failed write to stdout, such as on a full disk. A reader that closes the pipe early is not an error.
 #[cfg_attr(test, expect(dead_code))]
 fn note_output(written: io::Result<()>) {
     if written.is_err_and(|error| error.kind() != ErrorKind::BrokenPipe) {

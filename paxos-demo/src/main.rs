@@ -1,8 +1,8 @@
-//! Flags only.
+//! The `paxos-demo` executable.
 
 use std::process::ExitCode;
 
-/// Small strings take less with it than with the system's, and less time.
+/// mimalloc needs less memory and time for small strings than the system allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,26 +1,26 @@
-//! What monitoring asks a replica over HTTP.
+//! The HTTP server for metrics and health probes.
 //!
-//! | path | |
+//! | path | response |
 //! |---|---|
-//! | `/metrics` | numbers in OpenMetrics text ([`text`]) |
-//! | `/live` | 200 while the replica starts or its loop turns |
-//! | `/ready` | 200 while it has a place in a group that works |
-//! | `/safe-to-stop` | 200 if the group can do without it now; otherwise why not |
+//! | `/metrics` | metrics in OpenMetrics format ([`text`]) |
+//! | `/live` | 200 while the replica is starting or its run loop responds |
+//! | `/ready` | 200 while it is the leader or a follower of an available group |
+//! | `/safe-to-stop` | 200 if it can be stopped now; otherwise 503 with the reason |
 //!
-//! It runs on a thread of its own, and asks the replica only when somebody asks here.
+//! The server has its own thread, and queries the replica only on request.
 
 /// The OpenMetrics text of `/metrics`.
 pub mod text {
     use electrode_replica::Probes;
-    use electrode_replica::node::vitals::Vitals;
+    use electrode_replica::node::metrics::Metrics;
     use hyper::header::HeaderValue;
 
-    /// Its content type.
+    /// The content type of the response.
     pub const CONTENT_TYPE: HeaderValue = HeaderValue::from_static(Probes::METRICS_CONTENT_TYPE);
 
-    /// Renders it.
-    pub fn of(vitals: Vitals) -> String {
-        vitals.to_openmetrics()
+    /// Renders the metrics.
+    pub fn of(metrics: Metrics) -> String {
+        metrics.to_openmetrics()
     }
 }
 
@@ -40,19 +40,17 @@ use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
 use tokio::sync::{Mutex, Semaphore, watch};
 
 use crate::store::session::Group;
-use electrode_replica::node::vitals::Monitor;
+use electrode_replica::node::metrics::Monitor;
 use electrode_replica::{Health, Probes};
 
-/// How long a replica may take for one turn of its loop. A slow disk can hold it up for a while.
-const TURN: Duration = Duration::from_secs(5);
-/// How long is looked whether it can be stopped.
-const LOOK: Duration = Duration::from_millis(500);
-/// Connections at a time; others wait. They come out of the descriptors that the Redis listener leaves.
+/// How long the replica's run loop may take to respond. A slow disk can stall it.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const STOP_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+/// Further connections wait. These descriptors come from the reserve that the Redis listener leaves.
 const CONNECTIONS_MAX: usize = 64;
-/// Who has not asked by then makes room.
-const QUESTION: Duration = Duration::from_secs(5);
-/// Longest life of one.
-const CONNECTION: Duration = Duration::from_secs(60);
+/// Frees the slot of a connection that sends no request.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 /// Pause after a failed accept: without descriptors it fails again at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
@@ -71,7 +69,7 @@ pub fn serve_probes(listener: TcpListener, probes: Probes) -> io::Result<SocketA
     serve_phases(listener, watch::channel(Phase::Running(probes)).1)
 }
 
-/// What there is to probe.
+/// The state of the probed node.
 #[derive(Clone)]
 pub(crate) enum Phase {
     /// There is no node yet, for this reason.
@@ -103,7 +101,7 @@ pub(crate) fn serve_phases(listener: TcpListener, phase: watch::Receiver<Phase>)
 }
 
 async fn accept(listener: tokio::net::TcpListener, phase: watch::Receiver<Phase>) {
-    let checking = Arc::new(Mutex::new(()));
+    let stop_check_lock = Arc::new(Mutex::new(()));
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
@@ -111,61 +109,69 @@ async fn accept(listener: tokio::net::TcpListener, phase: watch::Receiver<Phase>
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let (phase, checking) = (phase.clone(), Arc::clone(&checking));
+        let (phase, stop_check_lock) = (phase.clone(), Arc::clone(&stop_check_lock));
         tokio::spawn(async move {
-            let answer = service_fn(|request| answer(request, phase.borrow().clone(), Arc::clone(&checking)));
+            let service =
+                service_fn(|request| respond(request, phase.borrow().clone(), Arc::clone(&stop_check_lock)));
             let connection = hyper::server::conn::http1::Builder::new()
                 .timer(TokioTimer::new())
-                .header_read_timeout(QUESTION)
-                .serve_connection(TokioIo::new(stream), answer);
-            // A client that goes away, whenever it does, is no error.
-            let _ = tokio::time::timeout(CONNECTION, connection).await;
+                .header_read_timeout(HEADER_TIMEOUT)
+                .serve_connection(TokioIo::new(stream), service);
+            // A client may disconnect at any time.
+            let _ = tokio::time::timeout(CONNECTION_LIFETIME, connection).await;
             drop(slot);
         });
     }
 }
 
-async fn answer(
+async fn respond(
     request: Request<Incoming>,
     phase: Phase,
-    checking: Arc<Mutex<()>>,
+    stop_check_lock: Arc<Mutex<()>>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     // One safe-to-stop check runs at a time, and the others wait without a thread.
-    let turn = if request.uri().path() == "/safe-to-stop" { Some(checking.lock_owned().await) } else { None };
+    let guard =
+        if request.uri().path() == "/safe-to-stop" { Some(stop_check_lock.lock_owned().await) } else { None };
     let response = tokio::task::spawn_blocking(move || {
-        let _turn = turn;
+        let _guard = guard;
         probe(request.method(), request.uri().path(), &phase)
     });
-    Ok(response.await.unwrap_or_else(|_| say(StatusCode::INTERNAL_SERVER_ERROR, "cannot build the response")))
+    Ok(response
+        .await
+        .unwrap_or_else(|_| text_response(StatusCode::INTERNAL_SERVER_ERROR, "cannot build the response")))
 }
 
 fn probe(method: &Method, path: &str, phase: &Phase) -> Response<Full<Bytes>> {
     if !matches!(*method, Method::GET | Method::HEAD) {
-        return say(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported");
+        return text_response(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported");
     }
-    let unavailable = |reason: &dyn ToString| say(StatusCode::SERVICE_UNAVAILABLE, &reason.to_string());
-    let not_found = || say(StatusCode::NOT_FOUND, "not found: use /metrics, /live, /ready or /safe-to-stop");
+    let unavailable =
+        |reason: &dyn ToString| text_response(StatusCode::SERVICE_UNAVAILABLE, &reason.to_string());
+    let not_found =
+        || text_response(StatusCode::NOT_FOUND, "not found: use /metrics, /live, /ready or /safe-to-stop");
     let probes = match (phase, path) {
         (Phase::Running(probes), _) => probes,
-        (Phase::Starting(_), "/live") => return say(StatusCode::OK, "starting"),
+        (Phase::Starting(_), "/live") => return text_response(StatusCode::OK, "starting"),
         (Phase::Starting(reason), "/ready" | "/safe-to-stop" | "/metrics") => return unavailable(reason),
         (Phase::Starting(_), _) => return not_found(),
     };
     match path {
-        "/live" | "/ready" => match probes.health(TURN) {
+        "/live" | "/ready" => match probes.health(PROBE_TIMEOUT) {
             Health::Ready(_) | Health::NotReady(_) | Health::Failing if path == "/live" => {
-                say(StatusCode::OK, "running")
+                text_response(StatusCode::OK, "running")
             }
-            health @ Health::Ready(_) => say(StatusCode::OK, &health.to_string()),
+            health @ Health::Ready(_) => text_response(StatusCode::OK, &health.to_string()),
             health => unavailable(&health),
         },
-        "/safe-to-stop" => match probes.safe_to_stop(LOOK) {
-            Ok(()) => say(StatusCode::OK, "this replica is safe to stop"),
+        "/safe-to-stop" => match probes.safe_to_stop(STOP_CHECK_TIMEOUT) {
+            Ok(()) => text_response(StatusCode::OK, "this replica is safe to stop"),
             Err(reason) => unavailable(&reason),
         },
         "/metrics" => {
-            let Some(metrics) = probes.metrics(TURN) else { return unavailable(&Health::Unresponsive) };
-            let mut response = say(StatusCode::OK, &metrics);
+            let Some(metrics) = probes.metrics(PROBE_TIMEOUT) else {
+                return unavailable(&Health::Unresponsive);
+            };
+            let mut response = text_response(StatusCode::OK, &metrics);
             response.headers_mut().insert(CONTENT_TYPE, text::CONTENT_TYPE);
             response
         }
@@ -173,7 +179,7 @@ fn probe(method: &Method, path: &str, phase: &Phase) -> Response<Full<Bytes>> {
     }
 }
 
-fn say(status: StatusCode, text: &str) -> Response<Full<Bytes>> {
+fn text_response(status: StatusCode, text: &str) -> Response<Full<Bytes>> {
     let end = if text.ends_with('\n') { "" } else { "\n" };
     let mut response = Response::new(Full::from(format!("{text}{end}")));
     *response.status_mut() = status;

@@ -1,28 +1,27 @@
-//! Redis clients (RESP2 and RESP3) of the group: any replica serves, each connection is a client session of
-//! its own.
+//! The Redis front end (RESP2 and RESP3). Every replica can serve clients, and each connection has its own client session.
 //!
-//! It runs on a thread of its own and talks to the group like any client, over UDP, and to the replica beside it through a
-//! [local transport](electrode_replica::node::local), so no client can stop the replica's loop. Requests of one connection are executed in order, and
-//! together as far as they are there.
+//! The front end runs on its own thread, so clients cannot block the replica's loop. It reaches other members
+//! over UDP, and the local replica through a [local transport](electrode_replica::node::local). A
+//! connection's requests execute in order, and pipelined requests are batched.
 //!
-//! | file | |
+//! | module | purpose |
 //! |---|---|
-//! | [`wire`], `reply` | bytes to arguments, replies to bytes; bounded |
-//! | [`doors`], [`certificate`] | TCP, TLS and Unix sockets |
-//! | [`connection`] | one client's bytes, requests and limits |
-//! | `catalog` | every command, and who executes it |
-//! | [`local`], `info` | what is answered without the group |
-//! | [`passwords`] | who is let in |
-//! | `outcome`, `options` | what a request means to the group, errors as Redis words them |
-//! | `databases` | SELECT: keys as the store names them |
+//! | [`wire`], `reply` | request parsing and reply encoding |
+//! | [`listeners`], [`certificate`] | TCP, TLS and Unix sockets |
+//! | [`connection`] | one client's buffers, requests and limits |
+//! | `catalog` | the command table |
+//! | [`local`], `info` | commands that need no replication |
+//! | [`passwords`] | authentication |
+//! | `outcome`, `options` | translation between Redis and store commands, results and errors |
+//! | `databases` | SELECT and key prefixes |
 //! | `keys` | KEYS and RANDOMKEY |
-//! | [`pipeline`] | what was sent ahead, in few datagrams |
-//! | `transaction` | MULTI: what is executed together |
-//! | `optimistic`, `sandbox` | what runs here, on copies of its keys, and of which the group executes the effects |
-//! | `composed`, `float` | commands that are made of others |
+//! | [`pipeline`] | batching of pipelined requests |
+//! | `transaction` | MULTI and EXEC |
+//! | `optimistic`, `sandbox` | execution on local copies of keys, with replicated effects |
+//! | `composed`, `float` | commands that are built from other commands |
 //! | [`scripts`], `script_cache`, `lua` | EVAL |
-//! | [`remote`] | the session of one connection with the group |
-//! | `presence` | whether a waiting client has disconnected |
+//! | [`remote`] | a connection's client session |
+//! | `presence` | disconnect detection |
 
 mod catalog;
 pub mod certificate;
@@ -30,10 +29,10 @@ mod closing;
 mod composed;
 pub mod connection;
 mod databases;
-pub mod doors;
 mod float;
 mod info;
 mod keys;
+pub mod listeners;
 pub mod local;
 mod lua;
 mod optimistic;
@@ -72,34 +71,36 @@ use tokio::time::timeout;
 
 use self::closing::Closing;
 use self::connection::{Connection, Socket};
-pub use self::doors::{CONNECTIONS_MAX, INPUT_BYTES_MAX};
-use self::doors::{Doors, Guest};
+use self::listeners::{Accepted, Listeners};
+pub use self::listeners::{CONNECTIONS_MAX, INPUT_BYTES_MAX};
 use self::local::{Client, Shared};
 use self::optimistic::Scheduler;
 use self::pipeline::Pipeline;
 use self::presence::Presence;
-use self::remote::{Remote, Room};
+use self::remote::{Remote, ReplyBudget};
 use self::scripts::Scripts;
 use crate::store::session::Group;
 use electrode_replica::node::local::LocalTransport;
 
-/// Descriptors for everything else: refused connections, those of the metrics listener, and at least half for the replica itself.
-const OTHER_DESCRIPTORS: u64 = 256;
-/// Connections beyond those that are told so in peace.
-const TURNED_AWAY_MAX: usize = 64;
-/// Connections that are read before the leader has its turn. With all at once, the clients would have nothing to do meanwhile, and then
-/// this thread nothing.
-const WAVE: usize = 16;
-/// Steps of connections after which the next wave is read all the same: more than one takes.
+#[doc(hidden)]
+pub use crate::compat::renamed::redis::*;
+
+/// File descriptors reserved for rejected connections, the metrics listener and the replica, which gets at least half.
+const RESERVED_DESCRIPTORS: u64 = 256;
+/// How many excess connections may be receiving an error reply at once. Further ones are just closed.
+const REJECTING_MAX: usize = 64;
+/// How many connections are read before the leader runs. Reading all at once would leave the clients and this
+/// thread idle in turn.
+const EVENTS_PER_TICK: usize = 16;
+/// Task polls after which the runtime checks for I/O regardless. This is more than one tick's events need.
 const POLLS_MAX: u32 = 256;
-/// Pause after a failed accept: without descriptors it fails again at once.
+/// Pause after a failed accept, which would fail again at once if descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Time for a client to agree on how to encrypt.
-const GREETING_TIME: Duration = Duration::from_secs(10);
-/// After so much silence a client is asked (by TCP) whether it is still there.
+const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Idle time before TCP keepalive probes start.
 const KEEPALIVE: Duration = Duration::from_secs(300);
 
-/// The front-end of one replica; dropping it closes all connections.
+/// The Redis front end of one replica. Dropping it closes all connections.
 #[derive(Debug)]
 pub struct Server {
     address: SocketAddr,
@@ -109,25 +110,24 @@ pub struct Server {
 }
 
 impl Server {
-    /// Serves `listener`. The group is reached from the network namespace of the calling thread; member
-    /// `target` is asked first.
+    /// Serves `listener`. Sessions use the calling thread's network namespace and contact member `target` first.
     pub fn start(listener: std::net::TcpListener, group: Group, target: usize) -> io::Result<Self> {
-        Self::open(Doors { tcp: Some(listener), ..Doors::default() }, group, target, None)
+        Self::open(Listeners { tcp: Some(listener), ..Listeners::default() }, group, target, None)
     }
 
-    /// The same for whoever comes in by one of these doors. If member `target` is in this process, `transport` leads to it.
+    /// Like [`Self::start`], for several listeners. If member `target` runs in this process, `transport` connects to it.
     pub fn open(
-        doors: Doors,
+        listeners: Listeners,
         group: Group,
         target: usize,
         transport: Option<LocalTransport>,
     ) -> io::Result<Self> {
-        let address = doors.address()?.unwrap_or_else(|| SocketAddr::from(([0; 4], 0)));
+        let address = listeners.address()?.unwrap_or_else(|| SocketAddr::from(([0; 4], 0)));
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         if let Some(transport) = transport.clone() {
             runtime.on_thread_park(move || transport.ring());
         }
-        runtime.max_io_events_per_tick(WAVE).event_interval(POLLS_MAX);
+        runtime.max_io_events_per_tick(EVENTS_PER_TICK).event_interval(POLLS_MAX);
         let runtime =
             runtime.thread_name("script").thread_stack_size(lua::STACK_BYTES).enable_all().build()?;
         let (stop, stopped) = oneshot::channel();
@@ -136,10 +136,10 @@ impl Server {
         let thread = std::thread::Builder::new().name("resp".into()).spawn(move || {
             runtime.block_on(async {
                 if let Some(transport) = transport.clone() {
-                    tokio::spawn(transport.hand_out(tokio::task::yield_now));
+                    tokio::spawn(transport.dispatch_responses(tokio::task::yield_now));
                 }
                 tokio::select! {
-                    result = accept(doors, address, (group, transport), target, shared) => {
+                    result = accept(listeners, address, (group, transport), target, shared) => {
                         if let Err(error) = result {
                             tracing::error!("the Redis front-end has stopped: {error}");
                         }
@@ -147,19 +147,19 @@ impl Server {
                     _ = stopped => {}
                 }
             });
-            // Connections end with the runtime; nobody waits for a script.
+            // This drops the connections without waiting for running scripts.
             runtime.shutdown_background();
         })?;
         Ok(Self { address, closing, stop: Some(stop), thread: Some(thread) })
     }
 
-    /// Begins no more requests: a connection ends once it has the answers to those before. Whether all of them have; to be asked until then.
+    /// Stops accepting requests. Returns whether all requests in progress have been answered; call it until it returns `true`.
     pub fn close(&self) -> bool {
-        self.closing.begin();
+        self.closing.start();
         self.closing.is_done()
     }
 
-    /// Where it listens; port 0 if that is on no network.
+    /// Returns the listening address, with port 0 if there is only a Unix socket.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -175,15 +175,15 @@ impl Drop for Server {
 }
 
 async fn accept(
-    mut doors: Doors,
+    mut listeners: Listeners,
     address: SocketAddr,
     (group, transport): (Group, Option<LocalTransport>),
     target: usize,
     closing: Arc<Closing>,
 ) -> io::Result<()> {
-    let passwords = std::mem::take(&mut doors.passwords);
-    let limits = doors.limits;
-    let doors = doors.open()?;
+    let passwords = std::mem::take(&mut listeners.passwords);
+    let limits = listeners.limits;
+    let listeners = listeners.open()?;
     let connections_max = connections_max(limits.connections);
     let server = Context {
         group: Arc::new(group),
@@ -191,7 +191,7 @@ async fn accept(
         budget: connection::budget(limits.input_bytes),
         pipeline_budget: connection::budget(limits.input_bytes),
         argument_bytes_max: limits.argument_bytes,
-        room: Room::default(),
+        reply_budget: ReplyBudget::default(),
         scheduler: Arc::default(),
         closing,
         shared: Arc::new(Shared {
@@ -209,99 +209,98 @@ async fn accept(
         }),
     };
     let slots = Arc::new(Semaphore::new(connections_max));
-    let turned_away = Arc::new(Semaphore::new(TURNED_AWAY_MAX));
-    let mut number = 0;
+    let reject_slots = Arc::new(Semaphore::new(REJECTING_MAX));
+    let mut client_id = 0;
     loop {
-        let Ok(guest) = doors.accept().await else {
+        let Ok(accepted) = listeners.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        number += 1;
+        client_id += 1;
         match Arc::clone(&slots).try_acquire_owned() {
             Ok(slot) => {
                 let server = server.clone();
-                match guest {
-                    Guest::Tcp(stream) => {
-                        prepare(&stream);
+                match accepted {
+                    Accepted::Tcp(stream) => {
+                        configure_socket(&stream);
                         tokio::spawn(serve(
                             stream.as_raw_fd(),
                             stream,
                             Some(AsFd::as_fd),
                             server,
-                            number,
+                            client_id,
                             slot,
                         ));
                     }
-                    Guest::Tls(stream, certificate) => {
-                        prepare(&stream);
-                        let greeting = certificate.acceptor().accept(stream);
+                    Accepted::Tls(stream, certificate) => {
+                        configure_socket(&stream);
+                        let handshake = certificate.acceptor().accept(stream);
                         tokio::spawn(async move {
-                            // Whoever does not encrypt, or says nothing, is no client.
-                            if let Ok(Ok(stream)) = timeout(GREETING_TIME, greeting).await {
-                                serve(stream.get_ref().0.as_raw_fd(), stream, None, server, number, slot)
+                            if let Ok(Ok(stream)) = timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await {
+                                serve(stream.get_ref().0.as_raw_fd(), stream, None, server, client_id, slot)
                                     .await;
                             }
                         });
                     }
-                    Guest::Unix(stream) => drop(tokio::spawn(serve(
+                    Accepted::Unix(stream) => drop(tokio::spawn(serve(
                         stream.as_raw_fd(),
                         stream,
                         Some(AsFd::as_fd),
                         server,
-                        number,
+                        client_id,
                         slot,
                     ))),
                 }
             }
             Err(_) => {
-                let Ok(place) = Arc::clone(&turned_away).try_acquire_owned() else { continue };
-                match guest {
-                    Guest::Tcp(stream) => drop(tokio::spawn(turn_away(stream, place))),
-                    Guest::Unix(stream) => drop(tokio::spawn(turn_away(stream, place))),
-                    Guest::Tls(..) => {}
+                let Ok(permit) = Arc::clone(&reject_slots).try_acquire_owned() else { continue };
+                match accepted {
+                    Accepted::Tcp(stream) => drop(tokio::spawn(reject(stream, permit))),
+                    Accepted::Unix(stream) => drop(tokio::spawn(reject(stream, permit))),
+                    Accepted::Tls(..) => {}
                 }
             }
         }
     }
 }
 
-fn prepare(stream: &TcpStream) {
+fn configure_socket(stream: &TcpStream) {
     let _ = stream.set_nodelay(true);
     let _ = SockRef::from(stream).set_tcp_notsent_lowat(connection::UNSENT_BYTES);
     let _ = SockRef::from(stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
 }
 
-async fn turn_away(mut stream: impl AsyncRead + AsyncWrite + Unpin, _place: OwnedSemaphorePermit) {
-    // A few bytes into an empty buffer.
+async fn reject(mut stream: impl AsyncRead + AsyncWrite + Unpin, _permit: OwnedSemaphorePermit) {
+    // This cannot block, because the send buffer is empty.
     let _ = stream.write_all(b"-ERR max number of clients reached\r\n").await;
-    connection::part(stream).await;
+    connection::close_gracefully(stream).await;
 }
 
-/// Takes as many descriptors as this process may have, and says for how many connections they are enough.
-fn connections_max(asked: usize) -> usize {
+/// Raises the file descriptor limit if necessary, and returns how many connections it allows.
+fn connections_max(requested: usize) -> usize {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let wanted = 2 * asked as u64 + OTHER_DESCRIPTORS;
+    let wanted = 2 * requested as u64 + RESERVED_DESCRIPTORS;
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    // `None` is without a limit.
+    // `None` means unlimited.
     let possible = maximum.map_or(wanted, |maximum| maximum.min(wanted));
     let current = current.unwrap_or(u64::MAX);
     let raised = current < possible
         && setrlimit(Resource::Nofile, Rlimit { current: Some(possible), maximum }).is_ok();
     let descriptors = if raised { possible } else { current };
-    let connections = descriptors.saturating_sub(OTHER_DESCRIPTORS) / 2;
-    usize::try_from(connections).unwrap_or(usize::MAX).clamp(1, asked.max(1))
+    let connections = descriptors.saturating_sub(RESERVED_DESCRIPTORS) / 2;
+    usize::try_from(connections).unwrap_or(usize::MAX).clamp(1, requested.max(1))
 }
 
-/// What a connection needs of its server.
+/// The server state that each connection uses.
 #[derive(Clone)]
 struct Context {
     group: Arc<Group>,
     transport: Option<LocalTransport>,
     budget: Arc<Semaphore>,
-    /// Apart from `budget`, so that long pipelines do not block large requests.
+    /// Separate from `budget`, so that long pipelines do not block large requests.
     pipeline_budget: Arc<Semaphore>,
     argument_bytes_max: usize,
-    room: Room,
+    reply_budget: ReplyBudget,
     scheduler: Arc<Scheduler>,
     closing: Arc<Closing>,
     shared: Arc<Shared>,
@@ -312,7 +311,7 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
     socket: Option<Socket<S>>,
     server: Context,
-    number: u64,
+    client_id: u64,
     _slot: OwnedSemaphorePermit,
 ) {
     let Context {
@@ -321,14 +320,14 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         budget,
         pipeline_budget,
         argument_bytes_max,
-        room,
+        reply_budget,
         scheduler,
         closing,
         shared,
     } = server;
-    let mut remote = match Remote::open(group, shared.replica, room).await {
+    let mut remote = match Remote::open(group, shared.replica, reply_budget).await {
         Ok(remote) => match &transport {
-            Some(transport) => remote.beside(shared.replica, transport),
+            Some(transport) => remote.with_local_transport(shared.replica, transport),
             None => remote,
         },
         Err(error) => {
@@ -340,7 +339,7 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     remote.client = Presence::new(descriptor);
     shared.clients.fetch_add(1, Ordering::Relaxed);
     shared.served.fetch_add(1, Ordering::Relaxed);
-    let client = Client::new(Arc::clone(&shared), number);
+    let client = Client::new(Arc::clone(&shared), client_id);
     // A client that goes away, whenever it does, is no error.
     let connection = Connection::new(stream, client, Pipeline::new(remote), budget).with_closing(closing);
     let _ = connection

@@ -17,8 +17,11 @@ pub(crate) use command::{operator_flag, simulate_with};
 pub use electrode_replica::simulate::{Coverage, Outcome, Programs, Setting, Violation};
 pub use seeds::run_seed;
 
+#[doc(hidden)]
+pub use crate::compat::renamed::simulate_story::*;
+
 /// Scripted scenarios, one for each known defect (`tests/scripts/`).
 pub mod story {
-    pub use super::scenario::Story;
-    pub use electrode_replica::simulate::story::{Spoiled, StoryError, Told};
+    pub use super::scenario::Scenario;
+    pub use electrode_replica::simulate::scenario::{Failure, ParseError, ScenarioResult};
 }

@@ -35,7 +35,8 @@ fn run(id: u64, (peers, inbox): (Vec<mpsc::Sender<Message>>, mpsc::Receiver<Mess
     let storage = MemStorage::new_with_conf_state((IDS, []));
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     let mut node = RawNode::new(&Config::new(id), storage.clone(), &logger)?;
-    let send = |all: Vec<Message>| all.into_iter().for_each(|one| _ = peers[one.to as usize - 1].send(one));
+    let send =
+        |batch: Vec<Message>| batch.into_iter().for_each(|msg| _ = peers[msg.to as usize - 1].send(msg));
     let (mut applied, mut tick_at, start) = (Vec::new(), Instant::now(), Instant::now());
     while FINISHED.load(Ordering::Relaxed) < IDS.len() && start.elapsed().as_secs() < 30 {
         if let Ok(message) = inbox.recv_timeout(tick_at.saturating_duration_since(Instant::now())) {

@@ -45,7 +45,7 @@ impl Config {
             members: members.into_iter().collect(),
             dir: dir.into(),
             acks: Acks::default(),
-            pin_dir: electrode::kept::DIR.into(),
+            pin_dir: electrode::pinned_log::DIR.into(),
             drain_interval: Duration::from_millis(5),
             endpoint: EndpointConfig::new(Vec::new(), ReplicaId(0)),
         }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::app::App;
-use crate::machine::{RestoreError, Verb, guarded};
+use crate::machine::{RequestKind, RestoreError, guarded};
 use crate::packed::{self, ignored_fields, is_shallow, pack_into, skip_value, unpack_slice};
 
 /// The requests and responses of a service, which is all that a [`Client`](crate::Client) needs. Implement it for a
@@ -66,7 +66,7 @@ pub(crate) fn encode<A: Api>(value: &impl Serialize, out: &mut Vec<u8>) -> io::R
     }
 }
 
-/// Refuses unknown fields.
+/// Decodes a value, and rejects unknown fields.
 #[inline]
 pub(crate) fn decode<A: Api + ?Sized, T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RestoreError> {
     if A::ENCODING == Encoding::MessagePack {
@@ -78,7 +78,7 @@ pub(crate) fn decode<A: Api + ?Sized, T: DeserializeOwned>(bytes: &[u8]) -> Resu
     Ok(value)
 }
 
-/// A response that cannot be encoded is empty.
+/// Encodes a response. Leaves `out` empty if encoding fails.
 #[inline]
 pub(crate) fn encode_response<A: Api>(response: &A::Response, out: &mut Vec<u8>) {
     if encode::<A>(response, out).is_err() {
@@ -104,14 +104,14 @@ pub(crate) fn decode_response<A: Api>(bytes: &[u8]) -> io::Result<A::Response> {
 
 /// Accepts a request that decodes. An empty command opens a session.
 #[inline]
-pub(crate) fn check<A: Api>(request: &[u8], asked: Verb) -> Option<Verb> {
+pub(crate) fn check<A: Api>(request: &[u8], kind: RequestKind) -> Option<RequestKind> {
     // The JSON parser limits the depth itself.
-    let readable = (A::ENCODING == Encoding::Json || is_shallow(request))
-        && match asked {
-            Verb::Read => decode::<A, A::Query>(request).is_ok(),
-            Verb::Write => request.is_empty() || decode_strictly::<A>(request).is_ok(),
+    let decodes = (A::ENCODING == Encoding::Json || is_shallow(request))
+        && match kind {
+            RequestKind::Read => decode::<A, A::Query>(request).is_ok(),
+            RequestKind::Write => request.is_empty() || decode_strictly::<A>(request).is_ok(),
         };
-    readable.then_some(asked)
+    decodes.then_some(kind)
 }
 
 pub(crate) fn encode_command<A: Api>(command: &A::Command) -> io::Result<Vec<u8>> {

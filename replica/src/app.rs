@@ -1,8 +1,8 @@
-//! A service on own types: [`App`], and how it becomes bytes.
+//! The typed state machine trait [`App`], and its adapter to [`StateMachine`].
 //!
-//! Commands, queries, answers and states travel and are stored as MessagePack with the names of fields, so members with
-//! different releases of an application understand each other: a new field with a default and a new variant are no break.
-//! What a member does not know is no reason to guess: it says so and stops.
+//! Commands, queries, responses and states are encoded as MessagePack with field names, so a later version of
+//! an application can add a variant or a field with a default. A member that meets an unknown field or
+//! variant reports it and stops.
 
 mod image;
 
@@ -16,7 +16,9 @@ use crate::packed::{is_shallow, skip_value, unpack_slice};
 pub use crate::packed::{pack, unpack};
 use crate::state_digest::StateDigest;
 
-use crate::machine::{At, Changes, Ground, Halt, Image, RestoreError, StateMachine, Stats, Verb};
+use crate::machine::{
+    At, CacheKey, Halt, Image, Invalidations, RequestKind, RestoreError, StateMachine, Stats,
+};
 
 /// A replicated state machine with typed commands. `Default` is its initial state, and its serde form is the
 /// snapshot.
@@ -56,7 +58,7 @@ use crate::machine::{At, Changes, Ground, Halt, Image, RestoreError, StateMachin
 ///
 /// A snapshot starts by cloning the state on the applying thread. Make a large state cheap to clone with the
 /// `imbl` crate or `Arc::make_mut`. The clone must be independent of the original, so do not use
-/// `Arc<RwLock<_>>` or `Arc<Mutex<_>>`. [`testing::same`](crate::testing::same) checks this.
+/// `Arc<RwLock<_>>` or `Arc<Mutex<_>>`. [`testing::assert_deterministic`](crate::testing::assert_deterministic) checks this.
 ///
 /// A member decodes each snapshot that it stores. If that fails, it warns and keeps its log.
 ///
@@ -87,7 +89,7 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     /// An application that had no name can be given one. Applications without a name are not told apart from each other.
     const MACHINE_ID: &'static str = "";
     /// The size limit of a write's encoded response, up to 1 MiB. [`StateMachine::answer_bytes_max`] describes the cost of raising it.
-    const ANSWER_BYTES_MAX: usize = crate::ANSWER_BYTES_MAX;
+    const ANSWER_BYTES_MAX: usize = crate::RESPONSE_BYTES_MAX;
 
     /// Whether members compare their whole states in the background. Each check clones the state, and the checks are spaced so that
     /// cloning takes at most 0.5% of the time. Turn this off if a single clone takes too long.
@@ -154,16 +156,16 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
 
     /// Returns a query's key in the kernel read cache, or `None` to leave it uncached. [`Self::changes`] must
     /// invalidate the key whenever the response changes. Enable the cache with
-    /// [`Builder::answers_again`](crate::Builder::answers_again).
+    /// [`Builder::read_cache`](crate::Builder::read_cache).
     #[doc(alias = "cache_key")]
-    fn ground(&self, _query: &Self::Query) -> Option<Ground> {
+    fn ground(&self, _query: &Self::Query) -> Option<CacheKey> {
         None
     }
 
-    /// Lists the cache keys that a command invalidates. [`testing::repeats`](crate::testing::repeats) checks
+    /// Lists the cache keys that a command invalidates. [`testing::assert_invalidations`](crate::testing::assert_invalidations) checks
     /// for missing ones.
     #[doc(alias = "invalidations")]
-    fn changes(_command: &Self::Command, changes: &mut Changes) {
+    fn changes(_command: &Self::Command, changes: &mut Invalidations) {
         changes.everything();
     }
 
@@ -208,18 +210,18 @@ impl<A: App> Typed<A> {
 }
 
 impl<A: App> StateMachine for Typed<A> {
-    fn apply(&mut self, command: &[u8], at: At, answer: &mut Vec<u8>) -> Result<(), Halt> {
+    fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt> {
         if command.is_empty() {
             return Ok(());
         }
         let command = api::decode_strictly::<A>(command).map_err(|error| Halt(error.to_string()))?;
-        api::encode_write_response::<A>(self.0.apply(command, at), answer);
+        api::encode_write_response::<A>(self.0.apply(command, at), response);
         Ok(())
     }
 
-    fn read(&self, query: &[u8], answer: &mut Vec<u8>) {
+    fn read(&self, query: &[u8], response: &mut Vec<u8>) {
         if let Ok(query) = api::decode::<A, _>(query) {
-            api::encode_response::<A>(&self.0.read(query), answer);
+            api::encode_response::<A>(&self.0.read(query), response);
         }
     }
 
@@ -256,21 +258,21 @@ impl<A: App> StateMachine for Typed<A> {
         true
     }
 
-    fn check(&self, request: &[u8], asked: Verb) -> Option<Verb> {
-        api::check::<A>(request, asked)
+    fn check(&self, request: &[u8], kind: RequestKind) -> Option<RequestKind> {
+        api::check::<A>(request, kind)
     }
 
     fn grows(&self, command: &[u8]) -> bool {
-        // A session begins with an empty one.
+        // An empty command opens a session.
         !command.is_empty() && api::decode_command::<A>(command).is_ok_and(|command| A::grows(&command))
     }
 
-    fn ground(&self, query: &[u8]) -> Option<Ground> {
+    fn ground(&self, query: &[u8]) -> Option<CacheKey> {
         self.0.ground(&unpack_slice(query).ok()?)
     }
 
-    fn changes(&self, command: &[u8], changes: &mut Changes) {
-        // A session begins with an empty one; what cannot be read is not applied.
+    fn changes(&self, command: &[u8], changes: &mut Invalidations) {
+        // An empty command only opens a session, and one that does not decode is never applied.
         if let Ok(command) = api::decode_command::<A>(command) {
             A::changes(&command, changes);
         }
@@ -320,7 +322,7 @@ mod tests {
         amount: u64,
     }
 
-    /// The next release: a command has a new field, a state another layout.
+    /// The next version of `Sum`, with a new command field and a new state layout.
     #[derive(Clone, Default, Serialize, Deserialize)]
     struct Sums {
         totals: Vec<u64>,
@@ -360,11 +362,14 @@ mod tests {
         *index == 0
     }
 
-    fn applied<A: App>(machine: &mut Typed<A>, command: &[u8]) -> Result<u64, Halt> {
-        let mut answer = Vec::new();
-        assert_eq!(machine.check(command, Verb::Write).is_some(), api::decode_command::<A>(command).is_ok());
-        machine.apply(command, At::new(1, 2), &mut answer)?;
-        Ok(unpack(&mut &answer[..]).unwrap())
+    fn apply<A: App>(machine: &mut Typed<A>, command: &[u8]) -> Result<u64, Halt> {
+        let mut response = Vec::new();
+        assert_eq!(
+            machine.check(command, RequestKind::Write).is_some(),
+            api::decode_command::<A>(command).is_ok()
+        );
+        machine.apply(command, At::new(1, 2), &mut response)?;
+        Ok(unpack(&mut &response[..]).unwrap())
     }
 
     fn image<A: App>(machine: &Typed<A>) -> (u32, Vec<u8>) {
@@ -374,13 +379,13 @@ mod tests {
     }
 
     #[test]
-    fn two_releases_work_together_until_one_says_what_the_other_does_not_know() {
+    fn versions_interoperate_until_a_new_field_is_used() {
         let (mut old, mut new) = (Typed(Sum::default()), Typed(Sums::default()));
-        let of_old = Typed::<Sum>::encode_command(&Add { amount: 3 }).unwrap();
-        let of_new = Typed::<Sums>::encode_command(&AddTo { amount: 4, index: 0 }).unwrap();
-        for (command, total) in [(&of_old, 3), (&of_new, 7)] {
-            assert_eq!(applied(&mut old, command), Ok(total));
-            assert_eq!(applied(&mut new, command), Ok(total));
+        let old_command = Typed::<Sum>::encode_command(&Add { amount: 3 }).unwrap();
+        let new_command = Typed::<Sums>::encode_command(&AddTo { amount: 4, index: 0 }).unwrap();
+        for (command, total) in [(&old_command, 3), (&new_command, 7)] {
+            assert_eq!(apply(&mut old, command), Ok(total));
+            assert_eq!(apply(&mut new, command), Ok(total));
         }
         let (version, state) = image(&old);
         let mut replaced = Typed(Sums::default());
@@ -388,23 +393,23 @@ mod tests {
         assert_eq!(image(&replaced), image(&new));
 
         let unknown = Typed::<Sums>::encode_command(&AddTo { amount: 1, index: 2 }).unwrap();
-        assert_eq!(applied(&mut new, &unknown), Ok(1));
-        let halt = applied(&mut old, &unknown).unwrap_err();
+        assert_eq!(apply(&mut new, &unknown), Ok(1));
+        let halt = apply(&mut old, &unknown).unwrap_err();
         assert!(halt.0.contains("index"), "{halt}");
         let (version, state) = image(&new);
         assert_eq!(old.restore(version, &mut &state[..]), Err(RestoreError::Version(1)));
     }
 
     #[test]
-    fn strangers_bytes_are_refused_before_the_log() {
+    fn check_rejects_malformed_requests() {
         let machine = Typed(Sum::default());
         let good = Typed::<Sum>::encode_command(&Add { amount: 3 }).unwrap();
-        assert_eq!(machine.check(&good, Verb::Write), Some(Verb::Write));
+        assert_eq!(machine.check(&good, RequestKind::Write), Some(RequestKind::Write));
         for cut in 1..good.len() {
-            assert_eq!(machine.check(&good[..cut], Verb::Write), None, "{cut}");
+            assert_eq!(machine.check(&good[..cut], RequestKind::Write), None, "{cut}");
         }
-        assert_eq!(machine.check(&[&good[..], &[0]].concat(), Verb::Write), None);
-        assert_eq!(machine.check(b"SET k v", Verb::Write), None);
-        assert_eq!(machine.check(&good, Verb::Read), None);
+        assert_eq!(machine.check(&[&good[..], &[0]].concat(), RequestKind::Write), None);
+        assert_eq!(machine.check(b"SET k v", RequestKind::Write), None);
+        assert_eq!(machine.check(&good, RequestKind::Read), None);
     }
 }

@@ -1,7 +1,7 @@
-//! `cluster.toml`: what the members of one consensus group, and their clients, know of each other.
+//! The cluster configuration, `cluster.toml`, which members and clients share.
 //!
-//! A wrong file is refused as a whole, with the line and the reason; an unknown key is an error, because
-//! a misspelt timeout that is silently ignored is found out in production.
+//! An invalid file is rejected as a whole, with the line and the reason. Unknown keys are errors, so that a
+//! misspelt setting is not silently ignored.
 
 mod file;
 pub(crate) mod group;
@@ -26,59 +26,58 @@ pub use crate::storage::Durability;
 pub use electrode::config::Offloads as OffloadChoice;
 
 pub(crate) use self::file::timeout_fields;
-use crate::machine::ANSWER_BYTES_MAX;
-use crate::wire::message::TRAVEL_BYTES;
+use crate::machine::RESPONSE_BYTES_MAX;
+use crate::wire::message::COMMAND_OVERHEAD;
 
-/// Slots of a replica's log by default: with [`PAYLOAD_BYTES_MAX_DEFAULT`] just under 24 MiB a replica.
+/// Default number of log slots. With [`PAYLOAD_BYTES_MAX_DEFAULT`], they take just under 24 MiB per replica.
 pub const LOG_SLOTS_DEFAULT: u32 = 16_384;
-/// Payload room of a log slot by default: what one Ethernet MTU of 1500 holds over IPv4.
+/// Default payload capacity of a log slot, which fills an MTU of 1500 over IPv4.
 pub const PAYLOAD_BYTES_MAX_DEFAULT: u32 = abi::PAYLOAD_BYTES_MAX as u32;
-/// What the network between members is taken to hold at most, unless the file says more.
+/// Default MTU of the network between members.
 pub const MTU_DEFAULT: u32 = 1500;
-/// The most that it may say: jumbo frames.
+/// Maximum MTU, that of jumbo frames.
 pub const MTU_MAX: u32 = abi::JUMBO_MTU as u32;
-/// Least payload room: one reply holds the result of any op, so whoever changed something learns what it returned.
-pub const PAYLOAD_BYTES_MIN: u32 = (TRAVEL_BYTES + ANSWER_BYTES_MAX) as u32;
-/// Quorum rounds in flight by default.
+/// Minimum payload capacity, with which a write's result fits in one reply.
+pub const PAYLOAD_BYTES_MIN: u32 = (COMMAND_OVERHEAD + RESPONSE_BYTES_MAX) as u32;
+/// Default number of quorum rounds in flight.
 pub const QUORUM_WINDOW_DEFAULT: u32 = 4096;
-/// Most slots of a replica's log: they fit into [`LOG_BYTES_MAX`], those for jumbo frames half as many.
+/// Maximum number of log slots. With jumbo frames, only half as many fit in [`LOG_BYTES_MAX`].
 pub const LOG_SLOTS_MAX: u32 = 1 << 16;
-/// Memory that one replica's log may take: it is locked kernel memory.
+/// Maximum size of a replica's kernel log, which is locked memory.
 pub const LOG_BYTES_MAX: u64 = 288 << 20;
 const _: () = assert!(LOG_SLOTS_MAX as u64 * slot_bytes(PAYLOAD_BYTES_MAX_DEFAULT) <= LOG_BYTES_MAX);
-/// Bytes of a log slot with so much payload room (`paper-notes/wire-format.md`, `elec_slots`).
+/// Returns the size of a log slot with the given payload capacity (`paper-notes/wire-format.md`, `elec_slots`).
 pub const fn slot_bytes(payload_bytes_max: u32) -> u64 {
     abi::SLOT_HEADER_BYTES as u64 + (payload_bytes_max as u64).next_multiple_of(8) + 8
 }
 
-/// Longer files are not read: 32 replicas with every key take a few thousand bytes.
+/// Size limit of the file. Even 32 replicas with every setting take only a few kilobytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Least state that a member may be told to hold: room for a value of the greatest length, and others.
+/// Minimum value of `state_bytes_max`. It leaves room for more than one value of the maximum size.
 pub const STATE_BYTES_MIN: u64 = 4 << 20;
 
-/// An IPv6 header is 20 bytes longer than an IPv4 header, and the MTU is the same.
+/// Maximum payload over IPv6, whose header is 20 bytes longer than IPv4's.
 pub const PAYLOAD_BYTES_MAX_IPV6: u32 = PAYLOAD_BYTES_MAX_DEFAULT - 20;
 
 /// Timeouts in milliseconds.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Timeouts {
-    /// A leader sends an op again to the peers that have not acknowledged it for so long (L6).
+    /// Time after which the leader resends an op to the peers that have not acknowledged it (L6).
     pub resend_timeout_ms: u64,
-    /// An idle leader tells the followers its commit number after so long (F10).
+    /// Time after which an idle leader sends its commit number to the followers (F10).
     pub commit_notice_delay_ms: u64,
-    /// Interval of an idle leader's signs of life.
+    /// Interval between an idle leader's heartbeats.
     pub heartbeat_interval_ms: u64,
-    /// A follower that has not heard its leader for so long suspects that it is gone; a quorum of these starts a
-    /// view change. Several heartbeats.
+    /// Time without a message from the leader after which a follower sends a pre-vote. A quorum of pre-votes
+    /// starts a view change. It should span several heartbeats.
     pub leader_timeout_ms: u64,
-    /// A client sends a request again when no reply came for so long; doubles up to eight times this.
+    /// Time after which a client resends a request. It doubles with each retry, up to eight times this value.
     pub client_retry_ms: u64,
-    /// A client gives up on a request after so long.
+    /// Time after which a client gives up on a request.
     pub request_timeout_ms: u64,
-    /// A leader looks for the next packet for so long before it sleeps: on an idle CPU a
-    /// sleeper takes longer to wake. Zero never looks.
+    /// Time for which the leader busy-polls before it sleeps, because waking on an idle CPU is slow. Zero disables busy-polling.
     pub busy_poll_us: u64,
 }
 
@@ -97,12 +96,12 @@ impl Default for Timeouts {
 }
 
 impl Timeouts {
-    /// [`Timeouts::client_retry_ms`] as a duration.
+    /// Returns [`Timeouts::client_retry_ms`] as a duration.
     pub fn client_retry(&self) -> Duration {
         Duration::from_millis(self.client_retry_ms)
     }
 
-    /// [`Timeouts::request_timeout_ms`] as a duration.
+    /// Returns [`Timeouts::request_timeout_ms`] as a duration.
     pub fn request_timeout(&self) -> Duration {
         Duration::from_millis(self.request_timeout_ms)
     }
@@ -111,27 +110,27 @@ impl Timeouts {
 /// A validated cluster configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterConfig {
-    /// Consensus group: packets of another group are not ours (F1).
+    /// The group number. Packets of other groups are ignored (F1).
     pub group: u32,
     /// Address and port of each replica; the position is the replica's index.
     pub replicas: Vec<SocketAddr>,
-    /// Of replicas that have moved since the group began: where they were then. The group knows them by that.
+    /// The original addresses of the replicas that have moved. They still identify those replicas.
     pub first_addresses: BTreeMap<usize, SocketAddr>,
-    /// Replicas that are named in the place of an address; `replicas` has what was found.
+    /// The replicas that are configured by host name. `replicas` holds the resolved addresses.
     pub host_names: HostNames,
-    /// So many of the replicas, the last ones, have no vote: they follow, and neither lead nor count.
+    /// The number of learners, which are the last entries of `replicas`.
     pub observers: usize,
-    /// What an acknowledgement promises.
+    /// The durability of an acknowledged write.
     pub durability: Durability,
-    /// Which jobs go to the kernel.
+    /// The steps that are offloaded to the kernel.
     pub offloads: OffloadChoice,
     /// How the leader fills a Prepare.
     pub batching: Batching,
-    /// Reads need no round while their leader is sure of its place, by the members' clocks.
+    /// Whether the leader serves reads locally while it holds a lease. This relies on the members' clocks.
     pub read_leases: bool,
-    /// A leader's kernel answers reads that it has seen answered, while the lease lasts.
+    /// Whether the leader's kernel read cache serves repeated reads during the lease.
     pub kernel_reads: bool,
-    /// A follower answers reads itself, those of its own process too, once it has what a quorum has.
+    /// Whether followers serve reads, including those of their own process, as quorum reads.
     pub follower_reads: bool,
     /// Threads that send a leader's Prepares: 1 or 2.
     pub leader_threads: u8,
@@ -141,40 +140,40 @@ pub struct ClusterConfig {
     pub log_slots: u32,
     /// Longest payload of a client's datagram, and without jumbo frames of a Prepare.
     pub payload_bytes_max: u32,
-    /// Above [`MTU_DEFAULT`] Prepares are jumbo frames of up to this length, while every member says so and the network holds them.
+    /// The MTU. Above [`MTU_DEFAULT`], Prepares use jumbo frames if every member enables them and the path MTU allows it.
     pub mtu: u32,
     /// Quorum rounds in flight, a power of two.
     pub quorum_window: u32,
-    /// The group's key file ([`crate::node::key_file`]), as written: relative to the configuration file's directory.
-    /// [`ClusterConfig::load`] makes a path of it that can be opened. Without one nothing is authenticated.
+    /// The group's key file ([`crate::node::key_file`]), relative to the configuration file's directory.
+    /// [`ClusterConfig::load`] resolves the path. Without a key file, nothing is authenticated.
     pub key_file: Option<PathBuf>,
-    /// The clients' key file, as written, like `key_file`. If one is named, members hear no client without a key.
+    /// The clients' key file, resolved like `key_file`. If it is set, members ignore clients without a key.
     pub client_key_file: Option<PathBuf>,
-    /// No member serves clients of other hosts by a protocol of theirs (Redis) unless they say a password.
+    /// Whether front ends such as Redis require a password from clients on other hosts.
     pub protected: bool,
-    /// Which events a member writes down, where its program leaves that to this file.
+    /// The log level, for programs that take it from this file.
     pub log_level: LogLevel,
 }
 
 /// Valid values of `loss_window_ms`.
 pub(crate) const LOSS_WINDOW_MS: RangeInclusive<u64> = 10..=600_000;
 
-/// The least that an event has to be.
+/// The minimum severity of logged events.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogLevel {
-    /// What ends a member, or a part of it.
+    /// Failures that stop a member or one of its components.
     Error,
-    /// What somebody should look after.
+    /// Conditions that need an operator's attention.
     Warn,
-    /// Whatever happens.
+    /// All events.
     #[default]
     Info,
 }
 
 impl LogLevel {
-    /// As cluster.toml says it.
-    pub(crate) fn line(self) -> String {
+    /// Returns the setting as a line of cluster.toml.
+    pub(crate) fn to_toml_line(self) -> String {
         format!("log_level = \"{self:?}\"").to_lowercase()
     }
 }
@@ -187,7 +186,7 @@ pub enum ConfigError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The cause.
         source: std::io::Error,
     },
     /// The file cannot be written.
@@ -195,7 +194,7 @@ pub enum ConfigError {
     Write {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The cause.
         source: std::io::Error,
     },
     /// A line of the file is wrong.
@@ -203,23 +202,23 @@ pub enum ConfigError {
     Line {
         /// The file, where there is one.
         path: Option<PathBuf>,
-        /// Line, from 1.
+        /// The line number, starting at 1.
         line: usize,
         /// What is wrong with it and what to write instead.
         reason: String,
     },
-    /// A host that is named in the file is not known.
+    /// A host name does not resolve.
     #[error(
         "{}line {line}: cannot resolve '{host}': {source}. Is it in DNS or /etc/hosts?", file_prefix(path.as_deref())
     )]
     UnknownHost {
         /// The file, where there is one.
         path: Option<PathBuf>,
-        /// Line, from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// Its name and port.
+        /// The host name and port.
         host: String,
-        /// What the system said.
+        /// The cause.
         source: std::io::Error,
     },
 }
@@ -228,7 +227,7 @@ fn file_prefix(path: Option<&Path>) -> String {
     path.map_or_else(String::new, |path| format!("{}: ", path.display()))
 }
 
-/// All of a file, unless it is far longer than one of these ever is: then none of it.
+/// Reads a file of at most [`FILE_BYTES_MAX`].
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;
     let too_long =
@@ -237,12 +236,12 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
         return Err(too_long());
     }
     let mut bytes = Vec::new();
-    // A pipe does not say how long it is.
+    // The metadata of a pipe has no length.
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > FILE_BYTES_MAX { Err(too_long()) } else { Ok(bytes) }
 }
 
-/// The line, from 1, in which an offset lies.
+/// Returns the 1-based line number of a byte offset.
 pub(crate) fn line_of(text: &str, offset: usize) -> usize {
     text::line_after(&text.as_bytes()[..offset.min(text.len())])
 }
@@ -261,7 +260,7 @@ impl ConfigError {
 }
 
 impl ClusterConfig {
-    /// A configuration of these replicas with defaults for everything else.
+    /// Creates a configuration with these replicas and default settings.
     pub fn new(group: u32, replicas: Vec<SocketAddr>) -> Self {
         let ipv6 = replicas.first().is_some_and(SocketAddr::is_ipv6);
         Self {
@@ -289,29 +288,29 @@ impl ClusterConfig {
         }
     }
 
-    /// Payload room of one log slot, and so the longest Prepare that this member asks for.
+    /// Returns the payload capacity of a log slot, which is the largest Prepare that this member accepts.
     pub fn prepare_bytes_max(&self) -> u32 {
-        let plain = if self.is_ipv6() { PAYLOAD_BYTES_MAX_IPV6 } else { PAYLOAD_BYTES_MAX_DEFAULT };
-        if self.mtu > MTU_DEFAULT { plain + (self.mtu - MTU_DEFAULT) } else { self.payload_bytes_max }
+        let standard = if self.is_ipv6() { PAYLOAD_BYTES_MAX_IPV6 } else { PAYLOAD_BYTES_MAX_DEFAULT };
+        if self.mtu > MTU_DEFAULT { standard + (self.mtu - MTU_DEFAULT) } else { self.payload_bytes_max }
     }
 
-    /// Ops that may be in flight: fewer than there are round slots, which are found by op (L1).
+    /// Returns the limit on ops in flight. It is below the number of round slots, which are indexed by op (L1).
     pub fn window_ops(&self) -> u64 {
         crate::core::WINDOW_OPS.min(u64::from(self.quorum_window) / 2)
     }
 
-    /// Reads and validates a file. Hosts that it names and that are not known here have no address (`0.0.0.0`): a client can do
-    /// without some of them.
+    /// Reads and validates a file. A host name that does not resolve gets the unspecified address, because a
+    /// client does not need every member.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         group::Group::load_partial(path).map(|group| group.config)
     }
 
-    /// Parses and validates the text of a file. Hosts that it names are not looked up: they have no address (`0.0.0.0`).
+    /// Parses and validates the text of a file. Host names are not resolved, and get the unspecified address.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        file::parse(text, &mut hosts::nobody).map(|group| group.config)
+        file::parse(text, &mut hosts::unspecified).map(|group| group.config)
     }
 
-    /// The text of a file that parses to this configuration.
+    /// Returns the configuration as the text of a `cluster.toml`.
     pub fn to_toml(&self) -> String {
         let mut group = group::Group::from(self.clone());
         group.set_durability(self.durability);
@@ -322,7 +321,7 @@ impl ClusterConfig {
     pub fn save(&self, path: &Path) -> Result<(), ConfigError> {
         let (mut config, dir) = (self.clone(), path.parent().unwrap_or(path));
         for file in [&mut config.key_file, &mut config.client_key_file].into_iter().flatten() {
-            // `load` has put the directory in front.
+            // `load` prepended the directory.
             if let Ok(written) = file.strip_prefix(dir)
                 && file.is_relative()
             {
@@ -333,7 +332,7 @@ impl ClusterConfig {
             .map_err(|source| ConfigError::Write { path: path.to_owned(), source })
     }
 
-    /// The address by which the group knows a replica: where it was when the group began.
+    /// Returns a replica's original address, which identifies it in the group.
     ///
     /// # Panics
     /// If there is no such replica.
@@ -341,27 +340,29 @@ impl ClusterConfig {
         self.first_addresses.get(&replica).copied().unwrap_or(self.replicas[replica])
     }
 
-    /// Replicas that vote when the group begins: the first ones.
+    /// Returns the number of initial voters, which are the first entries of `replicas`.
     pub fn voters(&self) -> usize {
         self.replicas.len() - self.observers
     }
 
-    /// Whether the replicas are reached over IPv6.
+    /// Returns whether the replicas use IPv6.
     pub fn is_ipv6(&self) -> bool {
         self.replicas.first().is_some_and(SocketAddr::is_ipv6)
     }
 
-    /// The hash as it is on the wire: members with and without keys do not hear each other, and say so. Which
-    /// keys they hold is not part of it. A client needs no key, but must know whether the group has one.
+    /// Returns the configuration hash that packets carry. It also covers whether the group has a key file,
+    /// but not the keys, so members with and without keys report the mismatch. A client needs no key, but
+    /// must know whether the group has one.
     pub fn wire_hash(&self) -> u64 {
         electrode::auth::config_hash(self.config_hash(), self.key_file.is_some())
     }
 
-    /// Hash of what all members must agree on, the durability mode included (F1): members with another hash
-    /// refuse each other's packets. Offloads, batching and timeouts may differ from member to member. The value
-    /// is stable across versions of the program: FNV-1a (64 bits) over a canonical text, mixed once more. What is
-    /// stored carries it, so the key file is not part of it: a group gets one without losing its data
-    /// ([`Self::wire_hash`]).
+    /// Returns the hash of the settings on which all members must agree, including the durability mode (F1).
+    /// Offloads, batching and timeouts may differ between members.
+    ///
+    /// The value is stable across releases: 64-bit FNV-1a over a canonical text, with a final mix. Data
+    /// directories record it. It excludes the key file, unlike [`Self::wire_hash`], so that a group can
+    /// enable authentication and keep its data.
     pub fn config_hash(&self) -> u64 {
         let mut hash = fnv1a(FNV_OFFSET, b"electrode cluster configuration 1\n");
         let mut field = |name: &str, value: String| {
@@ -371,11 +372,11 @@ impl ClusterConfig {
         field("durability", self.durability.to_string());
         field("log_slots", self.log_slots.to_string());
         field("payload_bytes_max", self.payload_bytes_max.to_string());
-        // Who has no vote comes and goes.
+        // Learners are excluded, so that they can be added and removed.
         for index in 0..self.voters() {
             field("replica", format!("{index} {}", self.identity(index)));
         }
-        // FNV leaves the last bytes badly mixed; zero is kept for "no hash".
+        // FNV mixes the last bytes poorly. Zero is reserved for "no hash".
         let mixed = (hash ^ hash >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         (mixed ^ mixed >> 29).max(1)
     }

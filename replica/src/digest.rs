@@ -1,11 +1,10 @@
-//! A fingerprint that replicas compare: same ops applied, same state reached.
+//! The running digest that replicas compare to detect divergence.
 //!
-//! Two halves, because each sees what the other cannot. *history* is a chain over every applied op with its
-//! result: once one op differed, it differs until the log restarts it. *contents* is a sum over
-//! the pairs that are stored now: it differs if the same history was applied wrongly. Both are kept up to
-//! date by every op, so reading a digest costs nothing at any size of state.
+//! A digest has two halves. `history` is a hash chain over the applied ops and their results, so a difference
+//! persists until the log resets the chain. `contents` is a sum over the stored items, which differs if the
+//! same ops led to different states. Every op updates both, so reading a digest takes constant time.
 //!
-//! The hash is made to catch mistakes, not adversaries: it is fixed (all replicas must agree) and fast.
+//! The hash is fast and not cryptographic. It must never change, because all replicas must agree.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::fmt;
@@ -14,9 +13,9 @@ use std::str::FromStr;
 /// Fingerprint of a replica's applied ops and of its state; 32 hex digits.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Digest {
-    /// Chain over the applied ops.
+    /// A hash chain over the applied ops.
     pub history: u64,
-    /// Sum over what is stored.
+    /// The sum of the hashes of the stored items.
     pub contents: u64,
 }
 
@@ -26,7 +25,7 @@ impl fmt::Display for Digest {
     }
 }
 
-/// Not 32 hex digits.
+/// The error for a string that is not 32 hex digits.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a digest is 32 hex digits")]
 pub struct DigestError;
@@ -62,12 +61,12 @@ impl<'de> Deserialize<'de> for Digest {
 pub struct Chain(u64);
 
 impl Chain {
-    /// A chain that starts elsewhere: sums over differently seeded chains are independent.
+    /// Creates a chain with a seed. Sums over chains with different seeds are independent.
     pub const fn seeded(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// What [`Self::seeded`] needs to go on from here.
+    /// Returns the state, from which [`Self::seeded`] can resume.
     pub const fn seed(self) -> u64 {
         self.0
     }
@@ -79,22 +78,23 @@ impl Chain {
         Self(mixed.wrapping_mul(0xc2b2_ae3d_27d4_eb4f).wrapping_add(0x1656_67b1_9e37_79f9))
     }
 
-    /// Appends a byte string, its length first: ("ab", "c") is not ("a", "bc").
+    /// Appends a length-prefixed byte string, so that ("ab", "c") differs from ("a", "bc").
     #[must_use]
     pub fn bytes(self, bytes: &[u8]) -> Self {
-        self.word(bytes.len() as u64).piece(bytes)
+        self.word(bytes.len() as u64).chunk(bytes)
     }
 
-    /// Appends a part of a byte string whose length was appended as a word. All parts but the last are multiples of 8 bytes long.
+    /// Appends a chunk of a byte string whose length was appended as a word. All chunks but the last must be
+    /// multiples of 8 bytes.
     #[must_use]
-    pub fn piece(self, bytes: &[u8]) -> Self {
+    pub fn chunk(self, bytes: &[u8]) -> Self {
         let mut chain = self;
         let (words, rest) = bytes.as_chunks::<8>();
         for word in words {
             chain = chain.word(u64::from_le_bytes(*word));
         }
         if !rest.is_empty() {
-            // Not by a copy into a word: reading that back waits for the copy's small stores.
+            // Copying the bytes into a word would cause a store-forwarding stall.
             chain = chain.word(match bytes.last_chunk() {
                 Some(end) => u64::from_le_bytes(*end) >> (8 * (8 - rest.len())),
                 None => rest.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte)),
@@ -103,7 +103,7 @@ impl Chain {
         chain
     }
 
-    /// The value, every bit of it depending on every bit of the state.
+    /// Returns the final hash, each bit of which depends on every bit of the state.
     pub fn value(self) -> u64 {
         let mut x = self.0;
         x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -119,7 +119,7 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn text_round_trips_and_nothing_else_is_a_digest() {
+    fn text_form_round_trips_and_is_validated() {
         let digest = Digest { history: 0x12, contents: u64::MAX };
         let text = "0000000000000012ffffffffffffffff";
         assert_eq!(digest.to_string(), text);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn boundaries_between_strings_count() {
+    fn string_boundaries_affect_hash() {
         let hash = |a: &[u8], b: &[u8]| Chain::default().bytes(a).bytes(b).value();
         assert_ne!(hash(b"ab", b"c"), hash(b"a", b"bc"));
         assert_ne!(hash(b"", b"a"), hash(b"a", b""));
@@ -150,12 +150,12 @@ mod tests {
     }
 
     proptest! {
-        /// Snapshots on disk and members of other releases have the same values.
+        /// Stored snapshots and other releases rely on this padding.
         #[test]
         fn the_last_word_of_a_string_is_filled_with_zeros(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
             let words = bytes.chunks(8).map(|word| std::array::from_fn(|at| word.get(at).copied().unwrap_or(0)));
             let by_words = words.map(u64::from_le_bytes).fold(Chain::default(), Chain::word);
-            prop_assert_eq!(Chain::default().piece(&bytes), by_words);
+            prop_assert_eq!(Chain::default().chunk(&bytes), by_words);
         }
 
         #[test]

@@ -23,18 +23,19 @@ mod app;
 mod backup;
 #[doc(hidden)]
 pub mod client;
+mod compat;
 mod config;
 #[doc(hidden)]
 pub mod core;
 #[doc(hidden)]
 pub mod digest;
+mod error_debug;
 mod machine;
 mod machine_id;
 #[doc(hidden)]
 pub mod node;
 mod on_disk;
 mod packed;
-mod plain;
 mod platform;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
@@ -57,7 +58,8 @@ pub use client::{Call, Client, RawClient, Reason, Ticket, WriteError, Writer};
 pub use config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts};
 pub use electrode::Choice;
 pub use machine::{
-    ANSWER_BYTES_MAX, At, Changes, Ground, Halt, Image, Maker, RestoreError, StateMachine, Stats, Verb,
+    At, CacheKey, Factory, Halt, Image, Invalidations, RESPONSE_BYTES_MAX, RequestKind, RestoreError,
+    StateMachine, Stats,
 };
 pub use node::driver::{DriverError, Notice, Remedy};
 pub use node::opening::OpenError;
@@ -67,3 +69,6 @@ pub use on_disk::{Batch, DiskApp, DiskStateMachine, MachineError, OnDisk, TypedD
 pub use state_digest::{StateDigest, StateHasher};
 pub use storage::StorageError;
 pub use wire::log_report::{LogReport, LogState};
+
+#[doc(hidden)]
+pub use crate::compat::root::*;

@@ -1,10 +1,9 @@
-//! What is replicated, as bytes: [`StateMachine`]. Most services are better off one level up, with own types:
-//! [`App`](crate::App).
+//! The byte-level [`StateMachine`] trait and its supporting types. Most services implement the typed [`App`](crate::App) instead.
 
 use crate::digest::Chain;
 use crate::on_disk::MachineError;
 use crate::state_digest::StateDigest;
-use electrode::endpoint::Rests;
+use electrode::endpoint::Validity;
 use std::any::Any;
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -12,10 +11,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 
 /// The default size limit of a write's response. Every member stores the last response of each session.
-pub const ANSWER_BYTES_MAX: usize = 1024;
+pub const RESPONSE_BYTES_MAX: usize = 1024;
 /// The most that [`StateMachine::answer_bytes_max`] can allow. Snapshots limit each stored response to a little more.
-pub(crate) const LONG_ANSWER_BYTES_MAX: usize = 1 << 20;
-/// The stack of a thread that runs application code. It is that of a main thread, because serde recurses.
+pub(crate) const LARGE_RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// The stack size of threads that run application code. It matches a main thread's, because serde recurses.
 pub(crate) const STACK_BYTES: usize = 8 << 20;
 
 /// A deterministic state machine whose commands, queries and responses are bytes.
@@ -66,43 +65,43 @@ pub(crate) const STACK_BYTES: usize = 8 << 20;
 /// ```
 #[doc(alias = "FSM")]
 pub trait StateMachine: Send + 'static {
-    /// Applies a command and writes its response to the empty buffer `answer`. Every member replaces a
+    /// Applies a command and writes its response to the empty buffer `response`. Every member replaces a
     /// response longer than [`Self::answer_bytes_max`] with an empty one.
     ///
     /// # Errors
     ///
     /// Return [`Halt`] if this member cannot decode the command. The member then stops to avoid diverging.
-    fn apply(&mut self, command: &[u8], at: At, answer: &mut Vec<u8>) -> Result<(), Halt>;
+    fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt>;
 
-    /// Returns the size limit of a write's response. It is clamped to between [`ANSWER_BYTES_MAX`] and 1 MiB.
+    /// Returns the size limit of a write's response. It is clamped to between [`RESPONSE_BYTES_MAX`] and 1 MiB.
     ///
-    /// Each member keeps the latest 64 MiB of responses above `ANSWER_BYTES_MAX` for retries, also in its snapshots. A retry of an older
+    /// Each member keeps the latest 64 MiB of responses above `RESPONSE_BYTES_MAX` for retries, also in its snapshots. A retry of an older
     /// write gets an empty response. The divergence check does not cover such responses, and clients older than 0.1.2 cannot fetch them.
     fn answer_bytes_max(&self) -> usize {
-        ANSWER_BYTES_MAX
+        RESPONSE_BYTES_MAX
     }
 
-    /// Runs a read-only query and appends its response to `answer`.
-    fn read(&self, query: &[u8], answer: &mut Vec<u8>);
+    /// Runs a read-only query and appends its response to `response`.
+    fn read(&self, query: &[u8], response: &mut Vec<u8>);
 
     /// Like [`Self::read`], for responses that depend on the current time, such as a remaining TTL. `time_ms` is this
     /// replica's estimate of the cluster time, and never earlier than the last op. The leader supplies a current one only
     /// for queries that have an [`Self::ends_ms`].
-    fn read_at_time(&self, query: &[u8], _time_ms: u64, answer: &mut Vec<u8>) {
-        self.read(query, answer);
+    fn read_at_time(&self, query: &[u8], _time_ms: u64, response: &mut Vec<u8>) {
+        self.read(query, response);
     }
 
-    /// How a node runs a query. Only a [`DiskStateMachine`](crate::DiskStateMachine) can fail.
+    /// Runs a query for the node. Only a [`DiskStateMachine`](crate::DiskStateMachine) can fail.
     #[doc(hidden)]
     fn run_query(
         &self,
         query: &[u8],
         time_ms: Option<u64>,
-        answer: &mut Vec<u8>,
+        response: &mut Vec<u8>,
     ) -> Result<(), MachineError> {
         match time_ms {
-            Some(time_ms) => self.read_at_time(query, time_ms, answer),
-            None => self.read(query, answer),
+            Some(time_ms) => self.read_at_time(query, time_ms, response),
+            None => self.read(query, response),
         }
         Ok(())
     }
@@ -141,8 +140,8 @@ pub trait StateMachine: Send + 'static {
     /// Validates an untrusted request on the leader, before it is logged. Returns whether to treat it as a
     /// write or a read, or `None` to reject it. A retry of an applied write gets its original response, whatever this returns.
     #[doc(alias = "validate")]
-    fn check(&self, _request: &[u8], asked: Verb) -> Option<Verb> {
-        Some(asked)
+    fn check(&self, _request: &[u8], kind: RequestKind) -> Option<RequestKind> {
+        Some(kind)
     }
 
     /// Returns whether this write is version-gated, because members at version 0.1.0 do not know it. The
@@ -201,15 +200,15 @@ pub trait StateMachine: Send + 'static {
     ///
     /// `None` leaves the query uncached, which is required if its response depends on several keys.
     #[doc(alias = "cache_key")]
-    fn ground(&self, _query: &[u8]) -> Option<Ground> {
+    fn ground(&self, _query: &[u8]) -> Option<CacheKey> {
         None
     }
 
     /// Lists the cache keys that a command invalidates. Called just before the command is applied, and only
     /// if the cache is in use. For changes made by [`Self::advance`], set an expiry time with
-    /// [`Ground::until_ms`] instead.
+    /// [`CacheKey::until_ms`] instead.
     #[doc(alias = "invalidations")]
-    fn changes(&self, _command: &[u8], changes: &mut Changes) {
+    fn changes(&self, _command: &[u8], changes: &mut Invalidations) {
         changes.everything();
     }
 
@@ -252,7 +251,7 @@ pub(crate) fn begin_op(machine: &mut impl StateMachine, at: At) -> bool {
     is_due
 }
 
-/// [`StateMachine::ends_ms`]. After a panic the response counts as expired, which is always safe.
+/// Calls [`StateMachine::ends_ms`]. After a panic the response counts as expired, which is always safe.
 #[inline]
 pub(crate) fn expiry_ms(machine: &impl StateMachine, query: &[u8]) -> Option<u64> {
     guarded(|| machine.ends_ms(query)).unwrap_or(Some(0))
@@ -285,7 +284,7 @@ impl At {
     /// Returns a random seed that differs for each op. It is not secret: anyone who knows the op can compute
     /// it.
     pub fn seed(self) -> u64 {
-        // SplitMix64's finalizer: neighbours have nothing in common.
+        // The finalizer of SplitMix64 decorrelates consecutive ops.
         let mut z = (self.op ^ self.time_ms.rotate_left(32)).wrapping_add(0x9e37_79b9_7f4a_7c15);
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -296,15 +295,14 @@ impl At {
 /// A key in the kernel read cache: the one part of the state that a response depends on.
 ///
 /// The leader's kernel serves repeated queries without waking the process, until a command lists the key in
-/// its [`Changes`] or the response expires.
-#[doc(alias = "CacheKey")]
+/// its [`Invalidations`] or the response expires.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub struct Ground {
+pub struct CacheKey {
     key: u64,
     until_ms: Option<u64>,
 }
 
-impl Ground {
+impl CacheKey {
     /// Creates a cache key from a name that the state machine chooses.
     pub fn new(name: &[u8]) -> Self {
         Self { key: hash(name), until_ms: None }
@@ -316,26 +314,25 @@ impl Ground {
         Self { until_ms: time_ms, ..self }
     }
 
-    pub(crate) fn rests(self) -> Rests {
-        Rests { on: self.key, until: self.until_ms }
+    pub(crate) fn to_endpoint_key(self) -> Validity {
+        Validity { on: self.key, until: self.until_ms }
     }
 }
 
 /// The cache keys that commands invalidate.
-#[doc(alias = "Invalidations")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changes {
+pub struct Invalidations {
     pub(crate) keys: Vec<u64>,
     pub(crate) all: bool,
 }
 
-impl Changes {
+impl Invalidations {
     pub(crate) fn clear(&mut self) {
         self.keys.clear();
         self.all = false;
     }
 
-    /// Invalidates the key created by [`Ground::new`] with this name.
+    /// Invalidates the key created by [`CacheKey::new`] with this name.
     pub fn key(&mut self, name: &[u8]) {
         self.keys.push(hash(name));
     }
@@ -346,14 +343,14 @@ impl Changes {
     }
 }
 
-/// Two names with one hash share their changes, which does no harm.
+/// A collision only causes an unnecessary invalidation.
 fn hash(name: &[u8]) -> u64 {
     Chain::seeded(0x6772_6f75_6e64).bytes(name).value()
 }
 
 /// The kind of a request.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Verb {
+pub enum RequestKind {
     /// A read-only query.
     Read,
     /// A command, which is applied exactly once.
@@ -368,12 +365,12 @@ pub struct Halt(pub String);
 /// An error from restoring a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// It was written by a version of the application that this one cannot read.
+    /// The snapshot has a version that this application cannot read.
     #[error(
         "the state was written by version {0} of the application, which this one cannot read: upgrade this member"
     )]
     Version(u32),
-    /// It cannot be decoded.
+    /// The snapshot cannot be decoded.
     #[error("decoding failed: {0}")]
     Unreadable(String),
 }
@@ -406,7 +403,7 @@ pub(crate) type VerifyImage = dyn Fn(u32, &mut dyn Read) -> Result<(), RestoreEr
 pub struct Image {
     pub(crate) version: u32,
     pub(crate) bytes_hint: usize,
-    /// Things in it, for the format in which that number stands in the snapshot's head.
+    /// The number of items, for snapshot format 2, which stores it in the header.
     pub(crate) counted: Option<u64>,
     /// Later commands cannot change it, so two encodings need not be compared.
     pub(crate) is_immutable: bool,
@@ -435,14 +432,14 @@ impl Image {
         }
     }
 
-    /// An image whose encoding reports `error`.
+    /// Creates an image whose encoding fails with `error`.
     pub(crate) fn failed(error: impl ToString) -> Self {
         let cause = error.to_string();
         Self::new(0, move |_| Err(io::Error::other(cause.clone())))
     }
 
     /// Takes a machine's image. A panic fails only this snapshot.
-    pub(crate) fn of(machine: &(impl StateMachine + ?Sized)) -> Self {
+    pub(crate) fn take(machine: &(impl StateMachine + ?Sized)) -> Self {
         guarded(|| machine.image()).unwrap_or_else(Self::failed)
     }
 
@@ -466,8 +463,8 @@ impl Image {
         Self { bytes_hint: bytes, ..self }
     }
 
-    /// An image of `items` things in snapshot format 2, which has their number in its head and not the image's length.
-    /// [`StateMachine::restore`] reads the number (u64, little-endian) in front of the image.
+    /// Selects snapshot format 2, whose header holds the number of items instead of the image's length.
+    /// [`StateMachine::restore`] reads that number, a little-endian u64, before the image.
     #[doc(hidden)]
     #[must_use]
     pub fn counted(self, items: u64) -> Self {
@@ -489,12 +486,12 @@ impl fmt::Debug for Image {
 }
 
 impl StateMachine for Box<dyn StateMachine> {
-    fn apply(&mut self, command: &[u8], at: At, answer: &mut Vec<u8>) -> Result<(), Halt> {
-        (**self).apply(command, at, answer)
+    fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt> {
+        (**self).apply(command, at, response)
     }
 
-    fn read(&self, query: &[u8], answer: &mut Vec<u8>) {
-        (**self).read(query, answer);
+    fn read(&self, query: &[u8], response: &mut Vec<u8>) {
+        (**self).read(query, response);
     }
 
     fn app_state(&self) -> Option<&dyn Any> {
@@ -509,9 +506,9 @@ impl StateMachine for Box<dyn StateMachine> {
         &self,
         query: &[u8],
         time_ms: Option<u64>,
-        answer: &mut Vec<u8>,
+        response: &mut Vec<u8>,
     ) -> Result<(), MachineError> {
-        (**self).run_query(query, time_ms, answer)
+        (**self).run_query(query, time_ms, response)
     }
 
     fn state_digest(&self) -> Option<StateDigest> {
@@ -530,8 +527,8 @@ impl StateMachine for Box<dyn StateMachine> {
         (**self).restores_concurrently()
     }
 
-    fn check(&self, request: &[u8], asked: Verb) -> Option<Verb> {
-        (**self).check(request, asked)
+    fn check(&self, request: &[u8], kind: RequestKind) -> Option<RequestKind> {
+        (**self).check(request, kind)
     }
 
     fn is_recent(&self, command: &[u8]) -> bool {
@@ -546,8 +543,8 @@ impl StateMachine for Box<dyn StateMachine> {
         (**self).grows(command)
     }
 
-    fn read_at_time(&self, query: &[u8], time_ms: u64, answer: &mut Vec<u8>) {
-        (**self).read_at_time(query, time_ms, answer);
+    fn read_at_time(&self, query: &[u8], time_ms: u64, response: &mut Vec<u8>) {
+        (**self).read_at_time(query, time_ms, response);
     }
 
     fn has_room_for(&self, command: &[u8], pending_bytes: usize) -> bool {
@@ -578,11 +575,11 @@ impl StateMachine for Box<dyn StateMachine> {
         (**self).ends_ms(query)
     }
 
-    fn ground(&self, query: &[u8]) -> Option<Ground> {
+    fn ground(&self, query: &[u8]) -> Option<CacheKey> {
         (**self).ground(query)
     }
 
-    fn changes(&self, command: &[u8], changes: &mut Changes) {
+    fn changes(&self, command: &[u8], changes: &mut Invalidations) {
         (**self).changes(command, changes);
     }
 
@@ -600,14 +597,13 @@ impl StateMachine for Box<dyn StateMachine> {
 }
 
 /// A factory for state machines in their initial state.
-#[doc(alias = "Factory")]
-pub struct Maker<M>(Arc<dyn Fn() -> M + Send + Sync>);
+pub struct Factory<M>(Arc<dyn Fn() -> M + Send + Sync>);
 
 // `Replica` was released as unwind safe. Each call makes a new state machine.
-impl<M> std::panic::UnwindSafe for Maker<M> {}
-impl<M> std::panic::RefUnwindSafe for Maker<M> {}
+impl<M> std::panic::UnwindSafe for Factory<M> {}
+impl<M> std::panic::RefUnwindSafe for Factory<M> {}
 
-impl<M> Maker<M> {
+impl<M> Factory<M> {
     /// Wraps `make`, which is called for the first machine and for each one that restores a snapshot.
     pub fn new(make: impl Fn() -> M + Send + Sync + 'static) -> Self {
         Self(Arc::new(make))
@@ -619,41 +615,40 @@ impl<M> Maker<M> {
     }
 }
 
-impl<M: Send + 'static> Maker<M> {
-    /// Hands out `first` before it makes more, so that inspecting a machine costs the application no extra one.
+impl<M: Send + 'static> Factory<M> {
+    /// Returns a factory that yields `first` first, so that inspecting a machine does not create an extra one.
     pub(crate) fn starting_with(self, first: M) -> Self {
         let first = Mutex::new(Some(first));
         Self::new(move || first.lock().ok().and_then(|mut first| first.take()).unwrap_or_else(|| self.make()))
     }
 }
 
-impl<M: Default + 'static> Default for Maker<M> {
+impl<M: Default + 'static> Default for Factory<M> {
     fn default() -> Self {
         Self::new(M::default)
     }
 }
 
-impl<M> Clone for Maker<M> {
+impl<M> Clone for Factory<M> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<M> fmt::Debug for Maker<M> {
+impl<M> fmt::Debug for Factory<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Maker")
     }
 }
 
-/// Runs application code, and describes its panic.
+/// Runs application code, and turns a panic into an error message.
 #[inline]
 pub(crate) fn guarded<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(run))
-        .map_err(|panic| format!("the application panicked: {}", message_of(&*panic)))
+        .map_err(|panic| format!("the application panicked: {}", panic_message(&*panic)))
 }
 
-/// What a panic of somebody's code said.
-pub(crate) fn message_of(panic: &(dyn Any + Send)) -> String {
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(ToString::to_string);
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_else(|| "no message".into())
 }
@@ -664,7 +659,7 @@ mod tests {
     use std::collections::HashSet;
 
     #[test]
-    fn every_op_has_a_seed_of_its_own() {
+    fn seeds_are_distinct_and_deterministic() {
         let seeds: HashSet<u64> =
             (0..100).flat_map(|op| (0..100).map(move |ms| At::new(op, ms).seed())).collect();
         assert_eq!(seeds.len(), 10_000);

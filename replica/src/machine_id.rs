@@ -22,7 +22,8 @@ pub(crate) fn may_become(recorded: &str, id: &str) -> bool {
     recorded == UNNAMED || recorded == APP && is_app(id)
 }
 
-/// What the snapshots of a machine without a digest hold in its place. Earlier releases ignore that field for such a machine.
+/// Returns the tag that snapshots store in the digest field if the machine has no digest. Earlier releases
+/// then ignore that field.
 pub(crate) fn snapshot_tag(id: &str) -> Option<u64> {
     let magic = if is_app(id) { APP_MAGIC } else { RAW_MAGIC };
     (id != UNNAMED).then(|| magic << 32 | u64::from(crc32c::crc32c(id.as_bytes())))
@@ -37,13 +38,13 @@ pub(crate) fn is_tag(word: u64) -> bool {
 }
 
 /// Whether a machine with the tag `own` may load a backup that holds `recorded`. As with a directory, a name can only be added.
-pub(crate) fn may_succeed(recorded: u64, own: u64) -> bool {
+pub(crate) fn may_load(recorded: u64, own: u64) -> bool {
     !is_tag(recorded) || recorded == own || Some(recorded) == snapshot_tag(APP) && is_app_tag(own)
 }
 
 /// Whether an older and a newer backup name different machines.
 pub(crate) fn tags_conflict(old: u64, new: u64) -> bool {
-    is_tag(new) && !may_succeed(old, new)
+    is_tag(new) && !may_load(old, new)
 }
 
 /// Whether the machine `id` may restore a snapshot with this tag. Members with and without a name meet in a rolling upgrade.

@@ -1,4 +1,4 @@
-//! How values of applications are stored and sent: MessagePack with the names of fields.
+//! The encoding of application values: MessagePack with field names.
 
 pub(crate) mod ignored_fields;
 
@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 
 use crate::machine::RestoreError;
 
-/// How deep a request may be nested: reading one takes a piece of the stack for each level.
+/// The nesting limit of a request, because decoding recurses.
 const DEPTH_MAX: usize = 128;
 
 /// Decodes a value that [`pack`] encoded, and reads no further.
@@ -63,21 +63,21 @@ pub(crate) fn pack_into<T: Serialize>(value: &T, out: impl std::io::Write) -> st
     value.serialize(&mut out).map_err(std::io::Error::other)
 }
 
-/// Whether values are nested no deeper than a request may be. A stranger can write more levels into a datagram than a stack has room
-/// for. What is cut short is for [`unpack`] to refuse.
+/// Returns whether the nesting is within [`DEPTH_MAX`]. One untrusted datagram could otherwise overflow the
+/// stack. Truncated input is left for [`unpack`] to reject.
 pub(crate) fn is_shallow(mut bytes: &[u8]) -> bool {
     if bytes.len() <= DEPTH_MAX {
         return true;
     }
-    // How many values are still to come, at each level.
+    // The number of remaining values at each level.
     let mut open: Vec<u64> = Vec::new();
-    while let Some((inside, rest)) = token(bytes) {
+    while let Some((children, rest)) = token(bytes) {
         bytes = rest;
         if let Some(left) = open.last_mut() {
             *left -= 1;
         }
-        if inside > 0 {
-            open.push(inside);
+        if children > 0 {
+            open.push(children);
         }
         while open.last() == Some(&0) {
             open.pop();
@@ -92,21 +92,21 @@ pub(crate) fn is_shallow(mut bytes: &[u8]) -> bool {
 /// Skips a scalar or the header of a container. Returns the number of values inside it, and the remaining bytes.
 #[inline]
 fn token(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let (&marker, behind) = bytes.split_first()?;
-    let (inside, skipped) = match Marker::from_u8(marker) {
+    let (&marker, rest) = bytes.split_first()?;
+    let (children, skipped) = match Marker::from_u8(marker) {
         Marker::FixArray(length) => (length.into(), 0),
         Marker::FixMap(length) => (2 * u64::from(length), 0),
-        Marker::Array16 => (number(behind, 2), 2),
-        Marker::Array32 => (number(behind, 4), 4),
-        Marker::Map16 => (2 * number(behind, 2), 2),
-        Marker::Map32 => (2 * number(behind, 4), 4),
+        Marker::Array16 => (read_be(rest, 2), 2),
+        Marker::Array32 => (read_be(rest, 4), 4),
+        Marker::Map16 => (2 * read_be(rest, 2), 2),
+        Marker::Map32 => (2 * read_be(rest, 4), 4),
         Marker::FixStr(length) => (0, length.into()),
-        Marker::Str8 | Marker::Bin8 => (0, 1 + number(behind, 1)),
-        Marker::Str16 | Marker::Bin16 => (0, 2 + number(behind, 2)),
-        Marker::Str32 | Marker::Bin32 => (0, 4 + number(behind, 4)),
-        Marker::Ext8 => (0, 2 + number(behind, 1)),
-        Marker::Ext16 => (0, 3 + number(behind, 2)),
-        Marker::Ext32 => (0, 5 + number(behind, 4)),
+        Marker::Str8 | Marker::Bin8 => (0, 1 + read_be(rest, 1)),
+        Marker::Str16 | Marker::Bin16 => (0, 2 + read_be(rest, 2)),
+        Marker::Str32 | Marker::Bin32 => (0, 4 + read_be(rest, 4)),
+        Marker::Ext8 => (0, 2 + read_be(rest, 1)),
+        Marker::Ext16 => (0, 3 + read_be(rest, 2)),
+        Marker::Ext32 => (0, 5 + read_be(rest, 4)),
         Marker::U8 | Marker::I8 => (0, 1),
         Marker::U16 | Marker::I16 | Marker::FixExt1 => (0, 2),
         Marker::FixExt2 => (0, 3),
@@ -119,8 +119,8 @@ fn token(bytes: &[u8]) -> Option<(u64, &[u8])> {
         Marker::Reserved => return None,
     };
     Some((
-        inside,
-        usize::try_from(skipped).ok().and_then(|skipped| behind.get(skipped..)).unwrap_or_default(),
+        children,
+        usize::try_from(skipped).ok().and_then(|skipped| rest.get(skipped..)).unwrap_or_default(),
     ))
 }
 
@@ -128,14 +128,13 @@ fn token(bytes: &[u8]) -> Option<(u64, &[u8])> {
 pub(crate) fn skip_value(mut bytes: &[u8]) -> Option<&[u8]> {
     let mut values: u64 = 1;
     while values > 0 {
-        let (inside, rest) = token(bytes)?;
-        (values, bytes) = (values - 1 + inside, rest);
+        let (children, rest) = token(bytes)?;
+        (values, bytes) = (values - 1 + children, rest);
     }
     Some(bytes)
 }
 
-/// The big-endian number in front.
-fn number(bytes: &[u8], width: usize) -> u64 {
+fn read_be(bytes: &[u8], width: usize) -> u64 {
     bytes.iter().take(width).fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
@@ -161,19 +160,18 @@ mod tests {
     }
 
     #[test]
-    fn depth_is_counted_and_not_length() {
+    fn depth_limit_ignores_length() {
         // Each level is a variant and its fields.
         assert!(is_shallow(&packed(63)));
         assert!(!is_shallow(&packed(64)));
-        assert!(is_shallow(&packed(2).repeat(1000)), "behind each other");
+        assert!(is_shallow(&packed(2).repeat(1000)), "consecutive values are not nested");
         let mut all = Vec::new();
         pack(&(1u8, -7i64, 1.5f32, 2.5f64, "x".repeat(70_000), vec![0u16; 70_000]), &mut all).unwrap();
         assert!(is_shallow(&all));
     }
 
-    /// Each array holds the next one.
     #[test]
-    fn a_datagram_full_of_levels_is_no_danger() {
+    fn deep_nesting_is_rejected() {
         for marker in [0x91, 0x81] {
             assert!(!is_shallow(&vec![marker; 1 << 20]));
         }

@@ -6,7 +6,7 @@ use std::io;
 
 pub use hasher::StateHasher;
 
-use crate::core::snapshot::InParts;
+use crate::core::snapshot::ChunkWriter;
 use crate::digest::Chain;
 use crate::machine::Image;
 use crate::on_disk::MachineError;
@@ -49,11 +49,11 @@ impl StateDigest {
 
     pub(crate) fn compute(self) -> io::Result<u64> {
         let mut chain = Chain::default();
-        let mut out = InParts::new(|part| {
-            chain = chain.bytes(part);
+        let mut out = ChunkWriter::new(|chunk| {
+            chain = chain.bytes(chunk);
             Ok(())
         });
-        (self.0.write)(&mut out).and_then(|()| out.end())?;
+        (self.0.write)(&mut out).and_then(|()| out.finish())?;
         Ok(chain.value())
     }
 }

@@ -1,14 +1,16 @@
-//! A small store for tests: keys and values, no more than the stories about replicas need.
+//! A minimal key-value state machine for the replica's unit tests.
 
 use std::collections::BTreeMap;
 use std::io::Read;
 
-use crate::machine::{ANSWER_BYTES_MAX, At, Ground, Halt, Image, RestoreError, StateMachine, Stats, Verb};
+use crate::machine::{
+    At, CacheKey, Halt, Image, RESPONSE_BYTES_MAX, RequestKind, RestoreError, StateMachine, Stats,
+};
 
-/// Bytes of a command beside its key and its value.
+/// The length of a command without its key and value.
 pub const COMMAND_HEADER_BYTES: usize = 6;
 
-/// What it knows. Answers are `[1]` (done), `[0]` (nothing there), `[2, value ..]`, `[3]` (refused), `[4, number u8]`.
+/// A request. The responses are `[1]` (done), `[0]` (not found), `[2, value ..]`, `[3]` (refused) and `[4, length]`.
 #[derive(Copy, Clone, Debug)]
 pub enum Command<'a> {
     Get {
@@ -25,7 +27,7 @@ pub enum Command<'a> {
         key: &'a [u8],
         value: &'a [u8],
     },
-    /// Sets, and returns the old value. One that cannot be returned is not replaced.
+    /// Sets a value and returns the old one. It is refused if the old value is too large for a response.
     Swap {
         key: &'a [u8],
         value: &'a [u8],
@@ -34,8 +36,8 @@ pub enum Command<'a> {
     Length {
         key: &'a [u8],
     },
-    /// Sets, and is not known to the first release.
-    SetAnew {
+    /// Like `Set`, but version-gated.
+    GatedSet {
         key: &'a [u8],
         value: &'a [u8],
     },
@@ -50,7 +52,7 @@ impl<'a> Command<'a> {
             Self::Append { key, value } => (4, key, value),
             Self::Swap { key, value } => (5, key, value),
             Self::Length { key } => (6, key, &[][..]),
-            Self::SetAnew { key, value } => (7, key, value),
+            Self::GatedSet { key, value } => (7, key, value),
         };
         out.extend_from_slice(&[operation, key.len() as u8, 0, 0, 0, 0]);
         out.extend_from_slice(key);
@@ -68,16 +70,16 @@ impl<'a> Command<'a> {
             4 => Self::Append { key, value },
             5 => Self::Swap { key, value },
             6 => Self::Length { key },
-            7 => Self::SetAnew { key, value },
+            7 => Self::GatedSet { key, value },
             _ => return None,
         })
     }
 }
 
 /// A key that expires every 20 ms.
-pub const FLEETING: &[u8] = b"fleeting";
+pub const EXPIRING_KEY: &[u8] = b"fleeting";
 
-/// The pairs, and the time.
+/// The key-value pairs, and the cluster time.
 #[derive(Clone, Debug, Default)]
 pub struct Store(BTreeMap<Vec<u8>, Vec<u8>>, u64);
 
@@ -87,65 +89,65 @@ impl StateMachine for Store {
     }
 
     fn ends_ms(&self, query: &[u8]) -> Option<u64> {
-        matches!(Command::parse(query), Some(Command::Get { key: FLEETING }))
+        matches!(Command::parse(query), Some(Command::Get { key: EXPIRING_KEY }))
             .then_some((self.1 / 20 + 1) * 20)
     }
 
-    fn ground(&self, query: &[u8]) -> Option<Ground> {
+    fn ground(&self, query: &[u8]) -> Option<CacheKey> {
         match Command::parse(query) {
-            Some(Command::Get { key }) => Some(Ground::new(key)),
+            Some(Command::Get { key }) => Some(CacheKey::new(key)),
             _ => None,
         }
     }
 
-    fn apply(&mut self, command: &[u8], _: At, answer: &mut Vec<u8>) -> Result<(), Halt> {
+    fn apply(&mut self, command: &[u8], _: At, response: &mut Vec<u8>) -> Result<(), Halt> {
         match Command::parse(command).ok_or_else(|| Halt("no command".into()))? {
-            Command::Set { key, value } | Command::SetAnew { key, value } => {
+            Command::Set { key, value } | Command::GatedSet { key, value } => {
                 self.0.insert(key.into(), value.into());
-                answer.push(1);
+                response.push(1);
             }
-            Command::Del { key } => answer.push(self.0.remove(key).is_some().into()),
+            Command::Del { key } => response.push(self.0.remove(key).is_some().into()),
             Command::Append { key, value } => {
                 self.0.entry(key.into()).or_default().extend_from_slice(value);
-                answer.push(1);
+                response.push(1);
             }
             Command::Swap { key, value } => {
                 let old = self.0.entry(key.into()).or_default();
-                if old.len() < ANSWER_BYTES_MAX {
-                    answer.push(2);
-                    answer.append(old);
+                if old.len() < RESPONSE_BYTES_MAX {
+                    response.push(2);
+                    response.append(old);
                     old.extend_from_slice(value);
                 } else {
-                    answer.push(3);
+                    response.push(3);
                 }
             }
-            Command::Get { .. } | Command::Length { .. } => self.read(command, answer),
+            Command::Get { .. } | Command::Length { .. } => self.read(command, response),
         }
         Ok(())
     }
 
-    fn read(&self, query: &[u8], answer: &mut Vec<u8>) {
+    fn read(&self, query: &[u8], response: &mut Vec<u8>) {
         match Command::parse(query) {
             Some(Command::Get { key }) => match self.0.get(key) {
                 Some(value) => {
-                    answer.push(2);
-                    answer.extend_from_slice(value);
+                    response.push(2);
+                    response.extend_from_slice(value);
                 }
-                None => answer.push(0),
+                None => response.push(0),
             },
             Some(Command::Length { key }) => {
-                answer.extend_from_slice(&[4, self.0.get(key).map_or(0, Vec::len) as u8]);
+                response.extend_from_slice(&[4, self.0.get(key).map_or(0, Vec::len) as u8]);
             }
-            _ => answer.push(3),
+            _ => response.push(3),
         }
     }
 
     fn is_recent(&self, command: &[u8]) -> bool {
-        matches!(Command::parse(command), Some(Command::SetAnew { .. }))
+        matches!(Command::parse(command), Some(Command::GatedSet { .. }))
     }
 
     fn required_protocol_version(&self, request: &[u8]) -> u8 {
-        if matches!(Command::parse(request), Some(Command::SetAnew { key: b"version 3", .. })) {
+        if matches!(Command::parse(request), Some(Command::GatedSet { key: b"version 3", .. })) {
             3
         } else {
             1
@@ -172,13 +174,13 @@ impl StateMachine for Store {
         let mut bytes = Vec::new();
         image.read_to_end(&mut bytes)?;
         let mut rest = &bytes[..];
-        while let Some((head, behind)) = rest.split_first_chunk::<5>() {
+        while let Some((head, tail)) = rest.split_first_chunk::<5>() {
             let value = u32::from_le_bytes([head[1], head[2], head[3], head[4]]) as usize;
-            let cut = || RestoreError::Unreadable("a pair is cut short".into());
-            let (key, behind) = behind.split_at_checked(usize::from(head[0])).ok_or_else(cut)?;
-            let (value, behind) = behind.split_at_checked(value).ok_or_else(cut)?;
+            let truncated = || RestoreError::Unreadable("a pair is cut short".into());
+            let (key, tail) = tail.split_at_checked(usize::from(head[0])).ok_or_else(truncated)?;
+            let (value, tail) = tail.split_at_checked(value).ok_or_else(truncated)?;
             self.0.insert(key.into(), value.into());
-            rest = behind;
+            rest = tail;
         }
         Ok(())
     }
@@ -187,10 +189,10 @@ impl StateMachine for Store {
         true
     }
 
-    fn check(&self, request: &[u8], asked: Verb) -> Option<Verb> {
+    fn check(&self, request: &[u8], kind: RequestKind) -> Option<RequestKind> {
         match Command::parse(request)? {
-            Command::Get { .. } | Command::Length { .. } => Some(Verb::Read),
-            _ => (asked == Verb::Write).then_some(Verb::Write),
+            Command::Get { .. } | Command::Length { .. } => Some(RequestKind::Read),
+            _ => (kind == RequestKind::Write).then_some(RequestKind::Write),
         }
     }
 

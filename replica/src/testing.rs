@@ -15,16 +15,19 @@ use std::time::Duration;
 
 use crate::app::{App, Typed, pack, unpack};
 use crate::digest::Chain;
-use crate::machine::{At, Changes, Ground, StateMachine};
-use electrode::endpoint::Rests;
+use crate::machine::{At, CacheKey, Invalidations, StateMachine};
+use electrode::endpoint::Validity;
 
-/// The copy goes through a snapshot before every such command.
+#[doc(hidden)]
+pub use crate::compat::testing::*;
+
+/// Each copy is restored from a snapshot once in this many commands.
 const SNAPSHOT_EVERY: usize = 3;
-/// The order of a `HashMap` with two keys is that of another one every second time.
+/// Two `HashMap`s with two keys have the same order half of the time, so one copy is not enough.
 const COPIES: usize = 10;
-/// So much later the copies are asked: a clock in milliseconds goes on.
+/// The delay before the copies run, so that a millisecond clock has advanced.
 const PAUSE: Duration = Duration::from_millis(5);
-/// Of the group's clock, before the first command.
+/// The cluster time before the first command.
 const TIME_MS: u64 = 1_700_000_000_000;
 
 /// Checks that [`App::apply`] is deterministic.
@@ -66,14 +69,14 @@ const TIME_MS: u64 = 1_700_000_000_000;
 /// #         self.0.get(&page).copied().unwrap_or(0)
 /// #     }
 /// # }
-/// electrode_replica::testing::same::<Visits>(["home", "news", "home"].map(String::from));
+/// electrode_replica::testing::assert_deterministic::<Visits>(["home", "news", "home"].map(String::from));
 /// ```
 #[doc(alias = "deterministic")]
 #[track_caller]
-pub fn same<A: App>(commands: impl IntoIterator<Item = A::Command>) {
+pub fn assert_deterministic<A: App>(commands: impl IntoIterator<Item = A::Command>) {
     let encode = |command| Typed::<A>::encode_command(&command).expect("cannot encode a command");
     let commands: Vec<Vec<u8>> = commands.into_iter().map(encode).collect();
-    // It stays where it is until the copy is done, so nothing of that has the same address.
+    // The original outlives the copies, so they cannot reuse its addresses.
     let mut state = Typed(A::default());
     let outcomes: Vec<Outcome> = (1..)
         .zip(&commands)
@@ -97,7 +100,7 @@ pub fn same<A: App>(commands: impl IntoIterator<Item = A::Command>) {
 /// it.
 #[doc(alias = "invalidations")]
 #[track_caller]
-pub fn repeats<A: App>(
+pub fn assert_invalidations<A: App>(
     commands: impl IntoIterator<Item = A::Command>,
     queries: impl IntoIterator<Item = A::Query>,
 ) {
@@ -110,30 +113,30 @@ pub fn repeats<A: App>(
         })
         .collect();
     let mut state = Typed(A::default());
-    let ask = |state: &Typed<A>, query: &[u8]| {
-        let mut answer = Vec::new();
-        state.read(query, &mut answer);
-        (state.ground(query).map(Ground::rests), answer)
+    let read = |state: &Typed<A>, query: &[u8]| {
+        let mut response = Vec::new();
+        state.read(query, &mut response);
+        (state.ground(query).map(CacheKey::to_endpoint_key), response)
     };
     for (number, command) in (1..).zip(commands) {
         let command = Typed::<A>::encode_command(&command).expect("cannot encode a command");
-        let before: Vec<_> = queries.iter().map(|query| ask(&state, query)).collect();
-        let mut changes = Changes::default();
-        state.changes(&command, &mut changes);
-        changes.all |= state.next_timer_ms().is_some_and(|due| due <= TIME_MS + number as u64);
+        let before: Vec<_> = queries.iter().map(|query| read(&state, query)).collect();
+        let mut invalidations = Invalidations::default();
+        state.changes(&command, &mut invalidations);
+        invalidations.all |= state.next_timer_ms().is_some_and(|due| due <= TIME_MS + number as u64);
         apply(&mut state, number, &command);
-        for (query, (rests, answer)) in queries.iter().zip(before) {
-            let stays = |rests: Rests| {
-                let ends = rests.until.is_some_and(|until| until <= TIME_MS + number as u64);
-                !changes.all && !changes.keys.contains(&rests.on) && !ends
+        for (query, (key, response)) in queries.iter().zip(before) {
+            let stays_cached = |key: Validity| {
+                let expires = key.until.is_some_and(|until| until <= TIME_MS + number as u64);
+                !invalidations.all && !invalidations.keys.contains(&key.on) && !expires
             };
-            let (_, now) = ask(&state, query);
+            let (_, now) = read(&state, query);
             assert!(
-                !rests.is_some_and(stays) || now == answer,
+                !key.is_some_and(stays_cached) || now == response,
                 "command {number} changes the response to {} from {} to {}, but does not invalidate its \
                  cache key",
                 readable(query),
-                readable(&answer),
+                readable(&response),
                 readable(&now)
             );
         }
@@ -149,10 +152,10 @@ fn compare<A: App>(commands: &[Vec<u8>], outcomes: &[Outcome]) {
         }
         let again = apply(&mut copy, number, command);
         assert!(
-            first.answer == again.answer,
+            first.response == again.response,
             "command {number} is not deterministic: it returns {}, but {} on a copy of the state",
-            readable(&first.answer),
-            readable(&again.answer)
+            readable(&first.response),
+            readable(&again.response)
         );
         assert!(
             first.state == again.state,
@@ -166,40 +169,40 @@ fn compare<A: App>(commands: &[Vec<u8>], outcomes: &[Outcome]) {
 #[track_caller]
 fn apply_with_snapshots<A: App>(state: &mut Typed<A>, number: usize, command: &[u8]) -> Outcome {
     let clone = state.clone();
-    let before = stored(&clone, number);
+    let before = encode_state(&clone, number);
     let outcome = apply(state, number, command);
     assert!(
-        stored(&clone, number) == before,
+        encode_state(&clone, number) == before,
         "command {number} changes a clone of the state that was taken before it. A snapshot is such a clone: do not share \
          mutable state through Arc<RwLock<_>>, Arc<Mutex<_>> or atomics"
     );
-    if let Err(error) = unpack::<A>(&mut &stored(state, number)[..]) {
+    if let Err(error) = unpack::<A>(&mut &encode_state(state, number)[..]) {
         panic!("the snapshot after command {number} cannot be restored: {error}");
     }
     outcome
 }
 
-/// What came of a command.
+/// The response and the resulting state of a command.
 struct Outcome {
-    answer: Vec<u8>,
-    /// Hash of the state as it is stored.
+    response: Vec<u8>,
+    /// A hash of the encoded state.
     state: u64,
 }
 
 #[track_caller]
 fn apply<A: App>(state: &mut Typed<A>, number: usize, command: &[u8]) -> Outcome {
     let op = number as u64;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let at = At::new(op, TIME_MS + op);
     crate::machine::begin_op(state, at);
-    if let Err(halt) = state.apply(command, at, &mut answer) {
+    if let Err(halt) = state.apply(command, at, &mut response) {
         panic!("command {number} cannot be decoded after encoding: {halt}");
     }
-    Outcome { answer, state: Chain::default().bytes(&stored(state, number)).value() }
+    Outcome { response, state: Chain::default().bytes(&encode_state(state, number)).value() }
 }
 
 #[track_caller]
-fn stored<A: App>(state: &Typed<A>, number: usize) -> Vec<u8> {
+fn encode_state<A: App>(state: &Typed<A>, number: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     if let Err(error) = pack(&state.0, &mut bytes) {
         panic!("the state cannot be encoded at command {number}: {error}");
@@ -209,15 +212,15 @@ fn stored<A: App>(state: &Typed<A>, number: usize) -> Vec<u8> {
 
 #[track_caller]
 fn restored<A: App>(state: &Typed<A>, number: usize) -> Typed<A> {
-    match unpack(&mut &stored(&state.clone(), number)[..]) {
+    match unpack(&mut &encode_state(&state.clone(), number)[..]) {
         Ok(state) => Typed(state),
         Err(error) => panic!("the snapshot before command {number} cannot be restored: {error}"),
     }
 }
 
-fn readable(answer: &[u8]) -> String {
-    unpack::<serde_json::Value>(&mut &*answer)
-        .map_or_else(|_| format!("{answer:?}"), |value| value.to_string())
+fn readable(response: &[u8]) -> String {
+    unpack::<serde_json::Value>(&mut &*response)
+        .map_or_else(|_| format!("{response:?}"), |value| value.to_string())
 }
 
 #[cfg(test)]
@@ -231,7 +234,7 @@ mod tests {
     #[derive(Serialize, Deserialize)]
     enum Command {
         Add(u64),
-        /// The numbers that come first in a set.
+        /// Depends on the iteration order of a `HashSet`.
         First,
         Time,
         Count,
@@ -271,42 +274,49 @@ mod tests {
         }
     }
 
-    /// What it says of so many harmless commands with one other behind them.
-    fn complaint(harmless: u64, command: Command) -> String {
+    /// Returns the panic message for `command`, after some deterministic commands.
+    fn failure_message(harmless: u64, command: Command) -> String {
         let commands = (0..harmless).map(Command::Add).chain([command, Command::Add(1)]);
-        let panic = catch_unwind(|| same::<Numbers>(commands.collect::<Vec<_>>())).unwrap_err();
+        let panic =
+            catch_unwind(|| assert_deterministic::<Numbers>(commands.collect::<Vec<_>>())).unwrap_err();
         panic.downcast_ref::<String>().expect("it names the command").clone()
     }
 
     #[test]
-    fn what_follows_from_state_and_command_is_the_same() {
-        same::<Numbers>((0..100).map(Command::Add));
+    fn deterministic_app_passes() {
+        assert_deterministic::<Numbers>((0..100).map(Command::Add));
     }
 
     #[test]
-    fn the_order_of_a_hash_map_is_found() {
-        let complaint = complaint(4, Command::First);
-        assert!(complaint.starts_with("command 5 is not deterministic: it returns "), "{complaint}");
+    fn detects_hash_order() {
+        let failure_message = failure_message(4, Command::First);
+        assert!(
+            failure_message.starts_with("command 5 is not deterministic: it returns "),
+            "{failure_message}"
+        );
     }
 
     #[test]
-    fn a_clock_in_the_state_is_found() {
-        let complaint = complaint(7, Command::Time);
-        assert!(complaint.starts_with("command 8 produces a different state"), "{complaint}");
+    fn detects_wall_clock() {
+        let failure_message = failure_message(7, Command::Time);
+        assert!(failure_message.starts_with("command 8 produces a different state"), "{failure_message}");
     }
 
     #[test]
-    fn a_field_that_is_not_stored_is_found() {
+    fn detects_unserialised_field() {
         let commands = [Command::Count, Command::Count, Command::Count];
-        let panic = catch_unwind(|| same::<Numbers>(commands)).unwrap_err();
-        let complaint = panic.downcast_ref::<String>().expect("it names the command");
-        assert_eq!(complaint, "command 3 is not deterministic: it returns 3, but 1 on a copy of the state");
+        let panic = catch_unwind(|| assert_deterministic::<Numbers>(commands)).unwrap_err();
+        let failure_message = panic.downcast_ref::<String>().expect("it names the command");
+        assert_eq!(
+            failure_message,
+            "command 3 is not deterministic: it returns 3, but 1 on a copy of the state"
+        );
     }
-    /// Counts by name; `named`: and says of which.
+    /// Counters by name. Commands invalidate their cache key only if the parameter is `true`.
     #[derive(Clone, Default, Serialize, Deserialize)]
-    struct Counts<const NAMED: bool>(BTreeMap<String, u64>);
+    struct Counts<const INVALIDATES: bool>(BTreeMap<String, u64>);
 
-    impl<const NAMED: bool> App for Counts<NAMED> {
+    impl<const INVALIDATES: bool> App for Counts<INVALIDATES> {
         type Command = String;
         type Query = String;
         type Answer = u64;
@@ -318,22 +328,25 @@ mod tests {
         fn read(&self, name: String) -> u64 {
             self.0.get(&name).copied().unwrap_or(0)
         }
-        fn ground(&self, name: &String) -> Option<Ground> {
-            Some(Ground::new(name.as_bytes()))
+        fn ground(&self, name: &String) -> Option<CacheKey> {
+            Some(CacheKey::new(name.as_bytes()))
         }
-        fn changes(name: &String, changes: &mut Changes) {
-            if NAMED {
+        fn changes(name: &String, changes: &mut Invalidations) {
+            if INVALIDATES {
                 changes.key(name.as_bytes());
             }
         }
     }
 
     #[test]
-    fn a_change_that_is_not_named_is_found() {
+    fn detects_missing_invalidation() {
         let names = || ["a", "b", "a"].map(String::from);
-        repeats::<Counts<true>>(names(), names());
-        let panic = catch_unwind(|| repeats::<Counts<false>>(names(), names())).unwrap_err();
-        let complaint = panic.downcast_ref::<String>().expect("it names the command");
-        assert!(complaint.starts_with("command 1 changes the response to \"a\" from 0 to 1"), "{complaint}");
+        assert_invalidations::<Counts<true>>(names(), names());
+        let panic = catch_unwind(|| assert_invalidations::<Counts<false>>(names(), names())).unwrap_err();
+        let failure_message = panic.downcast_ref::<String>().expect("it names the command");
+        assert!(
+            failure_message.starts_with("command 1 changes the response to \"a\" from 0 to 1"),
+            "{failure_message}"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! A synchronous client: one session over one socket, for the command line and for tests.
+//! A blocking client with one session and one socket.
 
 use std::io;
 use std::net::UdpSocket;
@@ -15,16 +15,16 @@ use electrode_replica::node::status_client::StatusClient;
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The group turned it down, or nobody answered.
+    /// The group rejected the request or did not respond.
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// It does not fit.
+    /// The command exceeds the group's size limit.
     #[error(transparent)]
     TooLong(#[from] CommandTooLong),
-    /// It cannot be written as a command, or the result cannot be read.
+    /// The command cannot be encoded, or its result cannot be decoded.
     #[error(transparent)]
     Command(#[from] CommandError),
-    /// An answer of a kind that does not belong to the command.
+    /// The result's type does not match the command.
     #[error("unexpected response to this request: {0}")]
     Unexpected(String),
     /// The socket failed.
@@ -42,22 +42,22 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client on a socket of its own, in the network namespace of the calling thread.
+    /// Opens a socket in the calling thread's network namespace.
     pub fn open(group: Group) -> io::Result<Self> {
         Ok(Self::over(open_socket(&group)?, group))
     }
 
-    /// A client on a socket that reaches the group and is used by nobody else.
+    /// Creates a client on `socket`, which nothing else may read from.
     pub fn over(socket: UdpSocket, group: Group) -> Self {
         Self { socket, group, session: Session::new(0).with_discovery(), buffer: Box::new([0; 2048]) }
     }
 
-    /// The group that it asks.
+    /// Returns the client's group.
     pub fn group(&self) -> &Group {
         &self.group
     }
 
-    /// The value of a key.
+    /// Returns the value of a key.
     pub fn get(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, ClientError> {
         self.execute(&Command::Get { key }, |outcome| match outcome {
             Outcome::Value(value) => Some(Some(value.to_vec())),
@@ -71,7 +71,7 @@ impl Client {
         self.execute(&Command::Set { key, value }, |outcome| (outcome == Outcome::Done).then_some(()))
     }
 
-    /// Deletes a key; whether it was there.
+    /// Deletes a key, and returns whether it existed.
     pub fn delete(&mut self, key: &[u8]) -> Result<bool, ClientError> {
         self.execute(&Command::Del { key }, |outcome| match outcome {
             Outcome::Done => Some(true),
@@ -91,7 +91,7 @@ impl Client {
         read(outcome).ok_or(ClientError::Unexpected(text))
     }
 
-    /// Has a command executed once and returns its result.
+    /// Executes an encoded command at most once and returns its result.
     pub fn request(&mut self, command: &[u8]) -> Result<Vec<u8>, ClientError> {
         self.group.check(command)?;
         self.session.begin(&self.group, command, Instant::now());
@@ -126,7 +126,7 @@ impl Client {
             .try_for_each(|packet| ignore_transient(self.socket.send_to(packet, target)).map(drop))
     }
 
-    /// Asks every replica how it is; `None` for those that do not answer within `timeout`.
+    /// Returns each replica's status, or `None` if it does not respond within `timeout`.
     pub fn statuses(&mut self, timeout: Duration) -> io::Result<Vec<Option<NodeStatus>>> {
         self.status_client()?.statuses(timeout)
     }

@@ -1,165 +1,165 @@
-//! What can be asked of the store.
+//! The store's commands.
 
 use super::Strings;
 
-/// Commands of one `Many`: more than one datagram holds, and few enough that an op takes no long time.
+/// The most commands in a `Many`. This exceeds what one datagram holds, and still keeps an op fast.
 pub const COMMANDS_MAX: usize = 256;
-/// Bytes that a GET, a DEL or a plain SET takes besides key and value.
+/// The encoded size of a GET, DEL or plain SET, excluding its key and value.
 pub const COMMAND_HEADER_BYTES: usize = 6;
 
-/// What can be asked of the store.
+/// A command of the store. Each variant names the [`Outcome`](super::Outcome) that it returns.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Command<'a> {
-    /// Read a key: `Value` or `Absent`.
+    /// Reads a key. Returns `Value` or `Absent`.
     Get {
         /// The key.
         key: &'a [u8],
     },
-    /// Write a key, whatever it held: `Done`.
+    /// Sets a key unconditionally. Returns `Done`.
     Set {
         /// The key.
         key: &'a [u8],
         /// Its new value.
         value: &'a [u8],
     },
-    /// Write a key in a special way. `Done`, or `Absent` if the condition does not hold; if the old value is
-    /// asked for, that or `Absent`.
+    /// Sets a key with options. Returns `Done`, or `Absent` if the condition fails. With `return_old`,
+    /// returns the old `Value` or `Absent`.
     SetWith {
         /// The key.
         key: &'a [u8],
         /// Its new value.
         value: &'a [u8],
-        /// In which way.
+        /// The options.
         options: SetOptions,
     },
-    /// Remove a key: `Done` if it was there, else `Absent`.
+    /// Removes a key. Returns `Done` if it existed, and `Absent` otherwise.
     Del {
         /// The key.
         key: &'a [u8],
     },
-    /// Remove keys: `Integer`, how many were there.
+    /// Removes keys. Returns how many existed, as an `Integer`.
     DelMany {
         /// The keys.
         keys: Strings<'a>,
     },
-    /// `Integer`: how many of the keys are there; one that is named twice counts twice.
+    /// Returns how many of the keys exist, as an `Integer`. A repeated key counts each time.
     Exists {
         /// The keys.
         keys: Strings<'a>,
     },
-    /// Read keys at one moment: `Values`.
+    /// Reads keys atomically. Returns `Values`.
     MGet {
         /// The keys.
         keys: Strings<'a>,
     },
-    /// Write keys at one moment: `Done`.
+    /// Sets keys atomically. Returns `Done`.
     MSet {
-        /// Key, value, key, value ...
+        /// Alternating keys and values.
         pairs: Strings<'a>,
     },
-    /// Add to the number that a key holds (none is 0): `Integer`, or a `Failure`.
+    /// Adds to a key's integer value, which is 0 if the key is missing. Returns the new `Integer`, or a `Failure`.
     IncrBy {
         /// The key.
         key: &'a [u8],
-        /// What to add.
+        /// The amount to add.
         delta: i64,
     },
-    /// Append to a value (none is empty): `Integer`, its length.
+    /// Appends to a value, creating the key if necessary. Returns the new length as an `Integer`.
     Append {
         /// The key.
         key: &'a [u8],
-        /// What to append.
+        /// The bytes to append.
         value: &'a [u8],
     },
-    /// `Integer`: length of a value, 0 if there is none.
+    /// Returns a value's length as an `Integer`, or 0 if the key is missing.
     Strlen {
         /// The key.
         key: &'a [u8],
     },
-    /// Give a key a deadline: `Integer`, 1 if it was done.
+    /// Sets a key's deadline. Returns the `Integer` 1 if it was set, and 0 otherwise.
     Expire {
         /// The key.
         key: &'a [u8],
         /// The deadline in milliseconds.
         ms: i64,
-        /// Whether it is in unix time, not from now on.
+        /// Whether `ms` is a Unix time rather than relative to now.
         absolute: bool,
-        /// When it is done.
+        /// The condition on the current deadline.
         condition: Option<ExpiryCondition>,
     },
-    /// Take a key's deadline away: `Integer`, 1 if it had one.
+    /// Removes a key's deadline. Returns the `Integer` 1 if it had one, and 0 otherwise.
     Persist {
         /// The key.
         key: &'a [u8],
     },
-    /// `Integer`: milliseconds until a key expires, -1 if it does not, -2 if it is not there.
+    /// Returns the milliseconds until a key expires as an `Integer`: -1 if it has no deadline, -2 if it is missing.
     Ttl {
         /// The key.
         key: &'a [u8],
     },
-    /// `Integer`: when a key expires, in unix milliseconds; -1 if it does not, -2 if it is not there.
+    /// Like [`Self::Ttl`], but returns the deadline in Unix milliseconds.
     ExpireTime {
         /// The key.
         key: &'a [u8],
     },
-    /// `Integer`: number of keys in database 0.
+    /// Returns the number of keys in database 0 as an `Integer`.
     DbSize,
-    /// `Integer`: number of keys in another database.
+    /// Returns the number of keys in another database as an `Integer`.
     DbSizeOf {
-        /// Which, from 1 on.
+        /// The database, at least 1.
         database: u8,
     },
-    /// `Values`: for each database the number of its keys, and of those that expire (8 bytes each, little-endian).
+    /// Returns `Values` with each database's number of keys and of expiring keys, as two little-endian `u64`s.
     DbSizes,
-    /// Some keys of a database, in an order that lasts: `Values`, the place at which the next ones begin (8 bytes, little-endian; 0:
-    /// there are no more), then the keys.
+    /// Iterates over a database in a stable order. Returns `Values`: the next cursor as a little-endian `u64`
+    /// (0 at the end), then the keys.
     Scan {
-        /// Which database.
+        /// The database.
         database: u8,
-        /// The place, 0 at first.
+        /// The cursor, initially 0.
         cursor: u64,
-        /// How many keys are looked at, about.
+        /// Roughly how many keys to examine.
         count: u32,
-        /// What they have to be like, as Redis has it. Empty: anything.
+        /// A Redis glob pattern. An empty pattern matches all keys.
         pattern: &'a [u8],
     },
-    /// Remove all keys: `Done`.
+    /// Removes all keys. Returns `Done`.
     Flush {
-        /// Of this database, or of all of them.
+        /// The database, or `None` for all.
         database: Option<u8>,
     },
-    /// Several commands, one after the other and with nothing in between: `Results`.
+    /// Executes commands atomically and in order. Returns `Results`.
     Many {
         /// At most [`COMMANDS_MAX`] encoded commands, none of which is a `Many`.
         commands: Strings<'a>,
     },
-    /// Begin to watch keys, there or not: `Integer`, the turn by which [`Self::IfUnchanged`] names this moment.
+    /// Starts watching keys, which need not exist. Returns an `Integer` sequence number for [`Self::IfUnchanged`].
     Watch {
         /// The keys.
         keys: Strings<'a>,
     },
-    /// A [`Self::Many`] that does nothing if a key changed since it was watched: then `Absent`.
+    /// Like [`Self::Many`], but does nothing and returns `Absent` if a watched key has changed.
     IfUnchanged {
-        /// What it relies on: the bytes of a [`Watched`](super::Watched).
+        /// An encoded [`Watched`](super::Watched).
         watched: &'a [u8],
-        /// As those of a [`Self::Many`].
+        /// The commands, as in [`Self::Many`].
         commands: Strings<'a>,
     },
-    /// An [`Self::IfUnchanged`] of any number of writes whose results are known already: `Done`, or `Absent`.
+    /// Like [`Self::IfUnchanged`], for any number of writes whose results are not needed. Returns `Done` or `Absent`.
     Commit {
-        /// What it relies on.
+        /// An encoded [`Watched`](super::Watched).
         watched: &'a [u8],
         /// Encoded commands that set, delete, flush, or change a deadline.
         commands: Strings<'a>,
     },
-    /// `Integer`: the group's time at the last op, in unix milliseconds.
+    /// Returns the cluster time of the last op as an `Integer`, in Unix milliseconds.
     Clock,
 }
 
-/// In which way SET sets.
+/// The options of SET.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub struct SetOptions {
-    /// Whether it sets at all.
+    /// The condition for setting the key.
     pub condition: Option<SetCondition>,
     /// When the key expires.
     pub expiry: Expiry,
@@ -167,24 +167,24 @@ pub struct SetOptions {
     pub return_old: bool,
 }
 
-/// NX and XX.
+/// The NX and XX options of SET.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum SetCondition {
-    /// Only if the key is not there.
+    /// Only if the key does not exist.
     Absent,
-    /// Only if it is.
+    /// Only if the key exists.
     Present,
 }
 
-/// When a key that is set expires.
+/// The expiry option of SET.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub enum Expiry {
     /// Never.
     #[default]
     Never,
-    /// When it did before.
+    /// At the key's current deadline.
     Keep,
-    /// So many milliseconds after the time of the batch.
+    /// This many milliseconds after the batch's cluster time.
     In(i64),
     /// At this unix time in milliseconds.
     At(i64),
@@ -197,9 +197,9 @@ pub enum ExpiryCondition {
     None = 1,
     /// Only if it has one.
     Some = 2,
-    /// Only if the new one is later; no deadline is latest.
+    /// Only if the new deadline is later. A missing deadline counts as infinite.
     Later = 3,
-    /// Only if the new one is earlier; no deadline is latest.
+    /// Only if the new deadline is earlier. A missing deadline counts as infinite.
     Earlier = 4,
     /// Only if it has one, and the new one is earlier.
     EarlierThanSome = 5,
@@ -238,7 +238,7 @@ impl Command<'_> {
         }
     }
 
-    /// Whether more may be stored after it than before.
+    /// Whether the command can increase the store's size.
     pub fn grows(&self) -> bool {
         match self {
             Self::Set { .. }

@@ -1,15 +1,18 @@
 //! The sixteen databases that Redis clients choose from (SELECT).
 //!
-//! All of them are one store. A key of database 0 is what its client calls it; any other has a mark and the number of its database in
-//! front, which nobody meets by chance.
+//! They share one keyspace. Keys of database 0 are stored unchanged. Other keys are prefixed with an unlikely
+//! marker and the database number.
 
 use std::borrow::Cow;
 
-/// Databases, from 0 on.
+#[doc(hidden)]
+pub use crate::compat::databases::*;
+
+/// The number of databases.
 pub const DATABASES: usize = 16;
 const MARK: [u8; 7] = *b"\xff\0db\xb1\x0e\xd7";
 
-/// What the store calls a key of a database.
+/// Returns the stored name of `key` in `database`.
 pub fn name_in(database: u8, key: &[u8]) -> Cow<'_, [u8]> {
     match database {
         0 => Cow::Borrowed(key),
@@ -17,12 +20,12 @@ pub fn name_in(database: u8, key: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
-/// Whoever watches this name watches which keys a database has.
-pub fn name_of(database: u8) -> [u8; 8] {
+/// Returns the pseudo-key that is watched to detect changes to a database's set of keys.
+pub fn keyspace_watch_name(database: u8) -> [u8; 8] {
     std::array::from_fn(|at| MARK.get(at).copied().unwrap_or(0x80 | database))
 }
 
-/// The database of what the store calls a key, and what its client calls it.
+/// Splits a stored name into its database and the client's key.
 pub fn database_of(name: &[u8]) -> (u8, &[u8]) {
     match name.strip_prefix(&MARK) {
         Some([database @ 1..=15, key @ ..]) => (*database, key),
@@ -35,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_found_in_its_database() {
+    fn database_prefix_round_trips() {
         for key in [&b""[..], b"k", b"\xff\0db", &MARK, b"\xff\0db\xb1\x0e\xd7\x10k"] {
             for database in 0..DATABASES as u8 {
                 assert_eq!(database_of(&name_in(database, key)), (database, key));

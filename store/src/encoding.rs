@@ -1,10 +1,12 @@
-//! The bytes of commands.
+//! The wire encoding of commands.
 //!
-//! `[op u8][flags u8][n u32]`, then for one key (`n` is its length) `[key]`, a number (i64) where the command
-//! has one, and the value; for several strings (`n` is their count) each as `[length u32][bytes]`. All
-//! little-endian. Nothing may follow, and unknown flags are refused. Behind the `n` bytes of an `IfUnchanged` stands a `Many`.
-//! Behind those of a `Commit` stand `[count u32]` and its commands as strings.
-//! `Scan` has its pattern in the place of a key, then `[cursor u64][count u32]`.
+//! Every command starts with `[op u8][flags u8][n u32]`. Numbers are little-endian. Trailing bytes and unknown flags are errors.
+//!
+//! - Single key: `n` bytes of key, then an `i64` and a value if the command has them.
+//! - List: `n` strings, each as `[length u32][bytes]`.
+//! - `IfUnchanged`: `n` bytes of watched keys, then a `Many`.
+//! - `Commit`: `n` bytes of watched keys, `[count u32]`, then the commands as strings.
+//! - `Scan`: `n` bytes of pattern, then `[cursor u64][count u32]`.
 
 use super::databases::database_of;
 use super::strings::length;
@@ -47,19 +49,19 @@ const IN_MS: u8 = 2 << 3;
 const AT_MS: u8 = 3 << 3;
 // Flags of EXPIRE and TTL.
 const ABSOLUTE: u8 = 1 << 3;
-// What DB_SIZE, SCAN and FLUSH have as flags is a database, and the first and the last also:
-const ALL: u8 = 0xff;
+// The flags of DB_SIZE, SCAN and FLUSH hold a database number. DB_SIZE and FLUSH also accept this value.
+const ALL_DATABASES: u8 = 0xff;
 
 impl<'a> Command<'a> {
-    /// Reads a command.
+    /// Decodes a command.
     #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Self, CommandError> {
-        Self::plain(bytes).map_or_else(|| Self::parse_any(bytes), Ok)
+        Self::parse_plain(bytes).map_or_else(|| Self::parse_any(bytes), Ok)
     }
 
-    /// A GET or a SET without options: most commands are, and each is read several times on its way.
+    /// The fast path for GET and plain SET, which are the most common commands and are parsed several times each.
     #[inline]
-    fn plain(bytes: &'a [u8]) -> Option<Self> {
+    fn parse_plain(bytes: &'a [u8]) -> Option<Self> {
         let [operation, 0, a, b, c, d, rest @ ..] = bytes else { return None };
         match (*operation, rest.split_at_checked(u32::from_le_bytes([*a, *b, *c, *d]) as usize)?) {
             (GET, (key, [])) => Some(Self::Get { key }),
@@ -72,14 +74,14 @@ impl<'a> Command<'a> {
         let mut fields = Fields(bytes);
         let [operation, flags] = fields.array()?;
         let n = fields.u32()?;
-        let are_known = match operation {
+        let flags_are_valid = match operation {
             SET | EXPIRE => true,
             TTL => flags & !ABSOLUTE == 0,
             SCAN => usize::from(flags) < DATABASES,
-            DB_SIZE | FLUSH => usize::from(flags) < DATABASES || flags == ALL,
+            DB_SIZE | FLUSH => usize::from(flags) < DATABASES || flags == ALL_DATABASES,
             _ => flags == 0,
         };
-        if !are_known {
+        if !flags_are_valid {
             return Err(CommandError::Options { operation, flags });
         }
         match operation {
@@ -127,8 +129,8 @@ impl<'a> Command<'a> {
             }
             _ if !key.is_empty() => return Err(CommandError::Trailing),
             CLOCK => Self::Clock,
-            FLUSH => Self::Flush { database: (flags != ALL).then_some(flags) },
-            _ if flags == ALL => Self::DbSizes,
+            FLUSH => Self::Flush { database: (flags != ALL_DATABASES).then_some(flags) },
+            _ if flags == ALL_DATABASES => Self::DbSizes,
             _ if flags == 0 => Self::DbSize,
             _ => Self::DbSizeOf { database: flags },
         };
@@ -138,7 +140,7 @@ impl<'a> Command<'a> {
 
     fn parse_many(count: u32, bytes: &'a [u8]) -> Result<Self, CommandError> {
         let commands = Strings::parse_with(count, bytes, |command| match command {
-            _ if Self::plain(command).is_some() => Ok(()),
+            _ if Self::parse_plain(command).is_some() => Ok(()),
             [MANY | WATCH | IF_UNCHANGED | COMMIT, ..] => Err(CommandError::Nested),
             _ => Self::parse_any(command).map(drop),
         })?;
@@ -149,7 +151,7 @@ impl<'a> Command<'a> {
         if !watched.len().is_multiple_of(Watched::KEY_BYTES) {
             return Err(CommandError::Unpaired);
         }
-        // Looked at first: what is nested would be parsed as deeply as it is long.
+        // Check before parsing, because nesting would recurse to a depth that the input controls.
         match many.first() {
             Some(&MANY) => {}
             Some(_) => return Err(CommandError::Nested),
@@ -169,7 +171,7 @@ impl<'a> Command<'a> {
         for (at, command) in commands.iter().enumerate() {
             match command.first() {
                 Some(&(SET | DEL | EXPIRE | PERSIST)) => {}
-                // Each may take long, so they are few.
+                // A flush can be slow, so their number is limited.
                 Some(&FLUSH) if at < DATABASES => {}
                 _ => return Err(CommandError::Nested),
             }
@@ -178,24 +180,25 @@ impl<'a> Command<'a> {
         Ok(Self::Commit { watched, commands })
     }
 
-    /// Whether the first release would execute this op in another way: there it would be an error, also if one of several commands is
-    /// not known, and it knows one database. That would leave such a member different.
-    pub fn is_recent(command: &[u8]) -> bool {
+    /// Returns whether release 0.1.0 would execute the command differently and diverge. That release rejects
+    /// newer operations, even inside a `Many`, and has only database 0.
+    pub fn is_version_gated(command: &[u8]) -> bool {
         match command {
             [WATCH | IF_UNCHANGED | FLUSH | SCAN | COMMIT | CLOCK, ..] => true,
             [TTL | DB_SIZE, flags, ..] => *flags != 0,
             [EXPIRE, flags, ..] if flags & !ABSOLUTE == ExpiryCondition::EarlierThanSome as u8 => true,
             [MANY, _, a, b, c, d, commands @ ..] => {
                 Strings::parse(u32::from_le_bytes([*a, *b, *c, *d]), commands)
-                    .is_ok_and(|commands| commands.iter().any(Self::is_recent))
+                    .is_ok_and(|commands| commands.iter().any(Self::is_version_gated))
             }
-            [DEL_MANY | EXISTS | MGET | MSET, ..] => Command::parse(command)
-                .is_ok_and(|command| command.keys().is_some_and(|keys| keys.into_iter().any(is_elsewhere))),
-            _ => command.get(COMMAND_HEADER_BYTES..).is_some_and(is_elsewhere),
+            [DEL_MANY | EXISTS | MGET | MSET, ..] => Command::parse(command).is_ok_and(|command| {
+                command.keys().is_some_and(|keys| keys.into_iter().any(has_database_prefix))
+            }),
+            _ => command.get(COMMAND_HEADER_BYTES..).is_some_and(has_database_prefix),
         }
     }
 
-    /// The command as the group takes it.
+    /// Returns the encoded command.
     pub fn encoded(&self) -> Result<Vec<u8>, CommandError> {
         let mut bytes = Vec::new();
         self.encode(&mut bytes)?;
@@ -205,49 +208,49 @@ impl<'a> Command<'a> {
     /// Appends the command to `out`.
     pub fn encode(&self, out: &mut impl BufMut) -> Result<(), CommandError> {
         match *self {
-            Self::Get { key } => one(out, GET, 0, key),
-            Self::Del { key } => one(out, DEL, 0, key),
-            Self::Strlen { key } => one(out, STRLEN, 0, key),
-            Self::Persist { key } => one(out, PERSIST, 0, key),
-            Self::Ttl { key } => one(out, TTL, 0, key),
-            Self::ExpireTime { key } => one(out, TTL, ABSOLUTE, key),
-            Self::DbSize => one(out, DB_SIZE, 0, &[]),
-            Self::DbSizeOf { database } => one(out, DB_SIZE, database, &[]),
-            Self::DbSizes => one(out, DB_SIZE, ALL, &[]),
-            Self::Flush { database } => one(out, FLUSH, database.unwrap_or(ALL), &[]),
+            Self::Get { key } => put_key(out, GET, 0, key),
+            Self::Del { key } => put_key(out, DEL, 0, key),
+            Self::Strlen { key } => put_key(out, STRLEN, 0, key),
+            Self::Persist { key } => put_key(out, PERSIST, 0, key),
+            Self::Ttl { key } => put_key(out, TTL, 0, key),
+            Self::ExpireTime { key } => put_key(out, TTL, ABSOLUTE, key),
+            Self::DbSize => put_key(out, DB_SIZE, 0, &[]),
+            Self::DbSizeOf { database } => put_key(out, DB_SIZE, database, &[]),
+            Self::DbSizes => put_key(out, DB_SIZE, ALL_DATABASES, &[]),
+            Self::Flush { database } => put_key(out, FLUSH, database.unwrap_or(ALL_DATABASES), &[]),
             Self::Scan { database, cursor, count, pattern } => {
-                one(out, SCAN, database, pattern)?;
+                put_key(out, SCAN, database, pattern)?;
                 out.put_u64_le(cursor);
                 out.put_u32_le(count);
                 Ok(())
             }
-            Self::DelMany { keys } => several(out, DEL_MANY, keys),
-            Self::Exists { keys } => several(out, EXISTS, keys),
-            Self::MGet { keys } => several(out, MGET, keys),
+            Self::DelMany { keys } => put_list(out, DEL_MANY, keys),
+            Self::Exists { keys } => put_list(out, EXISTS, keys),
+            Self::MGet { keys } => put_list(out, MGET, keys),
             Self::MSet { pairs } if pairs.len() % 2 != 0 => Err(CommandError::Unpaired),
-            Self::MSet { pairs } => several(out, MSET, pairs),
-            Self::Many { commands } => several(out, MANY, commands),
-            Self::Watch { keys } => several(out, WATCH, keys),
+            Self::MSet { pairs } => put_list(out, MSET, pairs),
+            Self::Many { commands } => put_list(out, MANY, commands),
+            Self::Watch { keys } => put_list(out, WATCH, keys),
             Self::IfUnchanged { watched, commands } => {
-                one(out, IF_UNCHANGED, 0, watched)?;
-                several(out, MANY, commands)
+                put_key(out, IF_UNCHANGED, 0, watched)?;
+                put_list(out, MANY, commands)
             }
             Self::Commit { watched, commands } => {
-                one(out, COMMIT, 0, watched)?;
+                put_key(out, COMMIT, 0, watched)?;
                 out.put_u32_le(
                     u32::try_from(commands.len()).map_err(|_| CommandError::TooLong(commands.len()))?,
                 );
                 commands.encode(out)
             }
-            Self::Clock => one(out, CLOCK, 0, &[]),
+            Self::Clock => put_key(out, CLOCK, 0, &[]),
             Self::Set { key, value } => {
-                one(out, SET, 0, key)?;
+                put_key(out, SET, 0, key)?;
                 out.put_slice(value);
                 Ok(())
             }
             Self::SetWith { key, value, options } => {
                 let (flags, ms) = options.flags();
-                one(out, SET, flags, key)?;
+                put_key(out, SET, flags, key)?;
                 if let Some(ms) = ms {
                     out.put_i64_le(ms);
                 }
@@ -255,18 +258,18 @@ impl<'a> Command<'a> {
                 Ok(())
             }
             Self::Append { key, value } => {
-                one(out, APPEND, 0, key)?;
+                put_key(out, APPEND, 0, key)?;
                 out.put_slice(value);
                 Ok(())
             }
             Self::IncrBy { key, delta } => {
-                one(out, INCR_BY, 0, key)?;
+                put_key(out, INCR_BY, 0, key)?;
                 out.put_i64_le(delta);
                 Ok(())
             }
             Self::Expire { key, ms, absolute, condition } => {
                 let flags = condition.map_or(0, |condition| condition as u8);
-                one(out, EXPIRE, flags | if absolute { ABSOLUTE } else { 0 }, key)?;
+                put_key(out, EXPIRE, flags | if absolute { ABSOLUTE } else { 0 }, key)?;
                 out.put_i64_le(ms);
                 Ok(())
             }
@@ -274,12 +277,11 @@ impl<'a> Command<'a> {
     }
 }
 
-/// Whether a key that begins so is one of another database than 0.
-fn is_elsewhere(name: &[u8]) -> bool {
+fn has_database_prefix(name: &[u8]) -> bool {
     database_of(name).0 != 0
 }
 
-fn one(out: &mut impl BufMut, operation: u8, flags: u8, key: &[u8]) -> Result<(), CommandError> {
+fn put_key(out: &mut impl BufMut, operation: u8, flags: u8, key: &[u8]) -> Result<(), CommandError> {
     let key_bytes = length(key)?;
     let [a, b, c, d] = key_bytes.to_le_bytes();
     out.put_slice(&[operation, flags, a, b, c, d]);
@@ -287,7 +289,7 @@ fn one(out: &mut impl BufMut, operation: u8, flags: u8, key: &[u8]) -> Result<()
     Ok(())
 }
 
-fn several(out: &mut impl BufMut, operation: u8, strings: Strings<'_>) -> Result<(), CommandError> {
+fn put_list(out: &mut impl BufMut, operation: u8, strings: Strings<'_>) -> Result<(), CommandError> {
     let count = u32::try_from(strings.len()).map_err(|_| CommandError::TooLong(strings.len()))?;
     out.put_u8(operation);
     out.put_u8(0);
@@ -318,7 +320,7 @@ impl SetOptions {
         })
     }
 
-    /// Flags, and the number that goes with them.
+    /// Returns the flags and the expiry time, if any.
     fn flags(self) -> (u8, Option<i64>) {
         let condition = match self.condition {
             None => 0,

@@ -1,18 +1,18 @@
-//! What each command does to the store.
+//! Executes commands against the store.
 
-use super::outcome::{Results, SHORT_SHARE_BYTES, Values};
+use super::outcome::{Results, SHORT_ENTRY_BYTES, Values};
 use super::{
     COMMAND_HEADER_BYTES, Command, DATABASES, Expiry, ExpiryCondition, Failure, KvStore, Outcome,
     SetCondition, SetOptions, Strings, VALUE_BYTES_MAX,
 };
 
-/// Longest result of a read: two values of the greatest length, and what comes with them.
+/// The longest result of a read: two values of maximum length, plus framing.
 pub const READ_RESULT_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX + 32 * 1024;
-/// Longest result of an op: it is kept for the client session, and one datagram holds it. What would return more
-/// is not executed.
+/// The longest result of a write, which the client table caches and which must fit one datagram. A command
+/// that would return more is not executed.
 pub const KEPT_RESULT_BYTES_MAX: usize = 1024;
-/// Commands with short results that are executed together: so many of those are surely kept.
-pub const SHORT_COMMANDS_MAX: usize = (KEPT_RESULT_BYTES_MAX - 1) / SHORT_SHARE_BYTES;
+/// The most commands in a compound write. Their short results are guaranteed to fit [`KEPT_RESULT_BYTES_MAX`].
+pub const SHORT_COMMANDS_MAX: usize = (KEPT_RESULT_BYTES_MAX - 1) / SHORT_ENTRY_BYTES;
 
 impl KvStore {
     /// Applies a command and appends its result to `result`.
@@ -24,7 +24,8 @@ impl KvStore {
             {
                 Outcome::Absent.encode(result);
             }
-            // All of it or nothing: whoever relied on keys has seen what each command will do, but not how much is stored.
+            // Check the size limit first, to stay atomic. The client has validated the commands, but cannot
+            // know the store's size.
             Ok(Command::IfUnchanged { commands, .. } | Command::Commit { commands, .. })
                 if self.lacks_room(commands) =>
             {
@@ -45,27 +46,26 @@ impl KvStore {
         }
     }
 
-    /// Whether these could store more than may be, whatever they replace.
+    /// Returns whether the commands could exceed the size limit, ignoring what they replace.
     fn lacks_room(&self, commands: Strings<'_>) -> bool {
         let growing =
             commands.iter().filter(|command| Command::parse(command).is_ok_and(|command| command.grows()));
-        // A command is longer than what it stores, and has six bytes at least for each pair.
+        // A command is longer than what it stores, and has at least six bytes per pair.
         let bytes: usize = growing.map(<[u8]>::len).sum();
         bytes > 0 && self.is_full(bytes, bytes / COMMAND_HEADER_BYTES)
     }
 
-    /// Each command may return what short results of those behind it would leave, so none of them is executed
-    /// without room for its result.
+    /// Reserves space for a short result of every later command, so that none executes without room for its result.
     fn apply_many(&mut self, commands: Strings<'_>, result: &mut Vec<u8>) {
-        let mut behind = commands.len();
-        if behind > SHORT_COMMANDS_MAX {
+        let mut remaining = commands.len();
+        if remaining > SHORT_COMMANDS_MAX {
             return Outcome::Failure(Failure::ResultTooLong).encode(result);
         }
         let mut results = Results::new(result);
         for command in commands.iter() {
-            behind -= 1;
+            remaining -= 1;
             self.sweep();
-            let bytes_max = KEPT_RESULT_BYTES_MAX - behind * SHORT_SHARE_BYTES;
+            let bytes_max = KEPT_RESULT_BYTES_MAX - remaining * SHORT_ENTRY_BYTES;
             results.push(|result| match Command::parse(command) {
                 Ok(command) => self.apply_one(&command, bytes_max, result),
                 Err(_) => Outcome::Invalid.encode(result),
@@ -76,9 +76,9 @@ impl KvStore {
     /// Appends the result of one command; `bytes_max` bounds all of `result`.
     fn apply_one(&mut self, command: &Command<'_>, bytes_max: usize, result: &mut Vec<u8>) {
         if command.is_read() {
-            self.answer(command, self.clock_ms(), bytes_max, result);
+            self.execute_read(command, self.clock_ms(), bytes_max, result);
         } else {
-            self.change(command, bytes_max, result);
+            self.execute_write(command, bytes_max, result);
         }
     }
 
@@ -99,13 +99,13 @@ impl KvStore {
                     results.push(|result| self.read_at(command, time_ms, result));
                 }
             }
-            Ok(command) => self.answer(&command, time_ms, READ_RESULT_BYTES_MAX, result),
+            Ok(command) => self.execute_read(&command, time_ms, READ_RESULT_BYTES_MAX, result),
             Err(_) => self.read_scripting(command).encode(result),
         }
     }
 
-    /// Appends the answer to a read; `bytes_max` bounds all of `result`.
-    fn answer(&self, command: &Command<'_>, time_ms: u64, bytes_max: usize, result: &mut Vec<u8>) {
+    /// Appends the result of a read; `bytes_max` bounds all of `result`.
+    fn execute_read(&self, command: &Command<'_>, time_ms: u64, bytes_max: usize, result: &mut Vec<u8>) {
         let integer = |number: usize| Outcome::Integer(number as i64);
         let fits = |bytes: usize| result.len() + 1 + bytes <= bytes_max;
         let expiry = |key, since_ms| match self.get(key).map(|pair| pair.deadline_ms) {
@@ -121,7 +121,7 @@ impl KvStore {
             },
             Command::MGet { keys } => {
                 let values = || keys.iter().map(|key| self.get(key).map(|pair| &*pair.value));
-                // A key may be named many times.
+                // Check the size before encoding, because a key may be repeated many times.
                 if fits(values().map(|value| 4 + value.map_or(0, <[u8]>::len)).sum()) {
                     return Values::encode(values(), result);
                 }
@@ -144,8 +144,8 @@ impl KvStore {
                 return Values::encode(sizes.iter().map(|size| Some(&size[..])), result);
             }
             Command::Scan { database, cursor, count, pattern } => {
-                let room = bytes_max.saturating_sub(result.len());
-                return match self.scan(database, cursor, count, pattern, room) {
+                let available = bytes_max.saturating_sub(result.len());
+                return match self.scan(database, cursor, count, pattern, available) {
                     Ok((next, keys)) => {
                         let next = next.to_le_bytes();
                         let values = std::iter::once(&next[..]).chain(keys).map(Some);
@@ -159,7 +159,7 @@ impl KvStore {
         outcome.encode(result);
     }
 
-    fn change(&mut self, command: &Command<'_>, bytes_max: usize, result: &mut Vec<u8>) {
+    fn execute_write(&mut self, command: &Command<'_>, bytes_max: usize, result: &mut Vec<u8>) {
         let integer = |number: usize| Ok(Outcome::Integer(number as i64));
         let outcome = match *command {
             Command::Set { key, value } => self.put(key, value, None).map(|()| Outcome::Done),
@@ -195,7 +195,7 @@ impl KvStore {
         outcome.unwrap_or_else(Outcome::Failure).encode(result);
     }
 
-    /// Stores a pair that may be too much; one whose deadline has come already is gone at once.
+    /// Stores a pair after checking the size limits. A deadline in the past removes the key.
     fn put(&mut self, key: &[u8], value: &[u8], deadline_ms: Option<u64>) -> Result<(), Failure> {
         if value.len() > VALUE_BYTES_MAX {
             return Err(Failure::ValueTooLong);
@@ -229,7 +229,7 @@ impl KvStore {
             _ if return_old => Outcome::Absent,
             _ => Outcome::Done,
         };
-        // Before the old value is gone; taken back if the new one is refused.
+        // Encode the old value before it is overwritten. A failure replaces this result.
         let start = result.len();
         outcome.encode(result);
         let holds = match condition {
@@ -250,13 +250,13 @@ impl KvStore {
         } else {
             Err(Outcome::Absent)
         };
-        if let Err(instead) = done {
+        if let Err(failure) = done {
             result.truncate(start);
-            instead.encode(result);
+            failure.encode(result);
         }
     }
 
-    /// A point in time as this op sees it. What is before 1970 is as good as 1970: long ago.
+    /// Converts a time into an absolute deadline. Times before the Unix epoch are clamped, and still lie in the past.
     fn deadline(&self, ms: i64, absolute: bool) -> Result<u64, Failure> {
         let base = if absolute { 0 } else { self.clock_ms() as i64 };
         base.checked_add(ms).map(|at| at.max(1) as u64).ok_or(Failure::Expiry)
@@ -286,19 +286,19 @@ impl KvStore {
     }
 
     fn persist(&mut self, key: &[u8]) -> bool {
-        let had = self.get(key).is_some_and(|pair| pair.deadline_ms.is_some());
-        if had {
+        let had_deadline = self.get(key).is_some_and(|pair| pair.deadline_ms.is_some());
+        if had_deadline {
             self.set_deadline(key, None);
         }
-        had
+        had_deadline
     }
 
-    /// Gives a key that is there another deadline.
+    /// Changes an existing key's deadline. A deadline in the past removes the key.
     fn set_deadline(&mut self, key: &[u8], deadline_ms: Option<u64>) {
         if deadline_ms.is_some_and(|at| at <= self.clock_ms()) {
             self.remove(key);
         } else {
-            self.redate(key, deadline_ms);
+            self.update_deadline(key, deadline_ms);
         }
     }
 
@@ -311,21 +311,21 @@ impl KvStore {
         Ok(sum)
     }
 
-    fn append(&mut self, key: &[u8], more: &[u8]) -> Result<i64, Failure> {
+    fn append(&mut self, key: &[u8], suffix: &[u8]) -> Result<i64, Failure> {
         let old = self.get(key);
         let deadline_ms = old.and_then(|pair| pair.deadline_ms);
         let old = old.map_or(&[][..], |pair| &pair.value);
-        let length = old.len() + more.len();
+        let length = old.len() + suffix.len();
         if length > VALUE_BYTES_MAX {
             return Err(Failure::ValueTooLong);
         }
-        let value = [old, more].concat();
+        let value = [old, suffix].concat();
         self.put(key, &value, deadline_ms)?;
         Ok(length as i64)
     }
 }
 
-/// A number as Redis takes it: no sign but a minus, no leading zeros, no spaces.
+/// Parses an integer as Redis does: no plus sign, leading zeros or spaces.
 pub fn integer(bytes: &[u8]) -> Option<i64> {
     let digits = bytes.strip_prefix(b"-").unwrap_or(bytes);
     let plain = match digits {

@@ -1,6 +1,6 @@
-//! Keys in the order in which the store has them: by a hash that all replicas share.
+//! Keys, ordered by a fixed hash.
 //!
-//! So a place in this order means the same to each of them, today and after a restart: that is what a cursor of SCAN is.
+//! The order is the same on every replica and after restarts, so a position in it can serve as a SCAN cursor.
 
 use std::cmp::Ordering;
 
@@ -8,16 +8,15 @@ use electrode_replica::digest::Chain;
 use equivalent::{Comparable, Equivalent};
 use inline_array::InlineArray;
 
-/// The hash of a key.
 pub(super) fn hash(key: &[u8]) -> u64 {
     Chain::seeded(0x7761_7463_6865_6421).bytes(key).value()
 }
 
-/// A key that is stored.
+/// An owned key with its hash.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Key {
     hash: u64,
-    /// One word, and shared like an `Arc`, for a few bytes more instead of 24.
+    /// Reference-counted like an `Arc<[u8]>`, but one word wide and with a few bytes of overhead instead of 24.
     pub bytes: InlineArray,
 }
 
@@ -27,24 +26,24 @@ impl Key {
     }
 }
 
-/// A key that somebody names.
+/// A borrowed key with its hash, for lookups.
 #[derive(Copy, Clone, Debug)]
-pub(super) struct Name<'a> {
+pub(super) struct KeyRef<'a> {
     pub hash: u64,
     pub bytes: &'a [u8],
 }
 
-impl<'a> Name<'a> {
+impl<'a> KeyRef<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { hash: hash(bytes), bytes }
     }
 
-    /// The place before all keys of a hash.
-    pub fn before(hash: u64) -> Self {
+    /// Returns a lower bound for all keys with this hash.
+    pub fn lower_bound(hash: u64) -> Self {
         Self { hash, bytes: &[] }
     }
 
-    /// Apart, so that a search by hashes makes no call.
+    /// Not inlined, so that the hash comparison stays small enough to inline.
     #[inline(never)]
     fn compare_bytes(&self, key: &Key) -> Ordering {
         self.bytes.cmp(&key.bytes)
@@ -55,13 +54,13 @@ impl<'a> Name<'a> {
     }
 }
 
-impl Equivalent<Key> for Name<'_> {
+impl Equivalent<Key> for KeyRef<'_> {
     fn equivalent(&self, key: &Key) -> bool {
         self.compare(key).is_eq()
     }
 }
 
-impl Comparable<Key> for Name<'_> {
+impl Comparable<Key> for KeyRef<'_> {
     #[inline]
     fn compare(&self, key: &Key) -> Ordering {
         self.hash.cmp(&key.hash).then_with(|| self.compare_bytes(key))

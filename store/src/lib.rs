@@ -1,49 +1,42 @@
-//! The replicated service: a key-value store with expiry.
+//! A replicated key-value store with expiry: the state machine behind `paxos-demo` and its Redis front end.
 //!
-//! | file | |
+//! | to | use |
 //! |---|---|
-//! | [`client`] [`session`] | asking a group that replicates it |
-//! | [`command`] `encoding` | what can be asked, and its bytes |
-//! | [`strings`] | several strings in one command or result |
-//! | [`outcome`] | what is answered, and its bytes |
-//! | `pairs` | all pairs, and the clock |
-//! | `space` `key` [`databases`] | one database: pairs in a lasting order, deadlines, the running hash |
-//! | `scan` `pattern` | walking through the keys; glob patterns |
-//! | `admission` | transactions that the leader refuses |
-//! | `watches` | which keys changed since somebody watches them |
-//! | `scripting` | the commands of protocol version 3: rounds of scripts, and loaded scripts |
-//! | `execute` | what each command does |
-//! | `replicated` | the store as a state machine of a group |
-//! | [`workload`] | a load generator that checks every response |
+//! | run a replica | [`node_builder`] |
+//! | get, put and delete keys in a running group | [`client::Client`] |
+//! | send any other command | [`Command`], [`client::Client::request`] and [`Outcome`] |
+//! | drive a client from your own event loop | [`session::Session`] |
+//! | execute commands without a group | [`KvStore`] |
+//! | generate load and check every response | [`workload::run`] |
 //!
-//! This is the part of `paxos-demo` that every request passes through. As a separate crate, it can be optimised while the rest is not.
+//! [`KvStore`] implements [`electrode_replica::StateMachine`]. It is deterministic: a result depends only on
+//! the command, the previous state and the cluster time in the log.
 //!
-//! Applying is deterministic: the result and the state after it depend on the command, the time of its batch
-//! and the state before it alone, so replicas that apply the same log stay equal. There is no other clock
-//! than the one in the log.
+//! Every request to `paxos-demo` passes through this crate. It is separate so that it can be optimised while the rest is not.
 
 #[doc(hidden)]
 pub mod admission;
 pub mod client;
 pub mod command;
+#[doc(hidden)]
+pub mod command_buffer;
+mod compat;
 pub mod databases;
 mod encoding;
 mod execute;
-#[doc(hidden)]
-pub mod gathering;
 mod image_fields;
 mod key;
+mod keyspace;
 pub mod outcome;
 mod pair_map;
 mod pairs;
 mod pattern;
-mod repeats;
+mod read_cache;
 mod replicated;
 mod scan;
 #[doc(hidden)]
 pub mod scripting;
 pub mod session;
-mod space;
 pub mod strings;
 #[cfg(test)]
 mod tests;
@@ -70,19 +63,19 @@ pub fn node_builder(group: Group, id: u8) -> Builder<RawNode> {
     RawNode::builder(group, id, KvStore::default)
 }
 
-/// Longest value. Commands are bounded by what carries them; this bounds what several APPENDs make.
+/// The longest value. The size limit of commands does not suffice, because APPEND can grow a value.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
 
-/// Why bytes are no command or no result.
+/// An error encoding or decoding a command or result.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Error)]
 pub enum CommandError {
-    /// Shorter than its fixed part, or than its key.
+    /// The input ends within a field.
     #[error("command is truncated")]
     Truncated,
     /// An operation that does not exist.
     #[error("unknown operation {0}")]
     UnknownOperation(u8),
-    /// Options that the operation does not have.
+    /// The flags are invalid for the operation.
     #[error("operation {operation} does not support options {flags:#04x}")]
     Options {
         /// The operation.
@@ -90,22 +83,22 @@ pub enum CommandError {
         /// Its options.
         flags: u8,
     },
-    /// Bytes behind a command that takes no value.
+    /// Bytes follow a command that takes no value.
     #[error("trailing bytes after the command")]
     Trailing,
     /// A key without a value.
     #[error("a key has no value")]
     Unpaired,
-    /// More commands within one than [`COMMANDS_MAX`].
+    /// A compound command has more than [`COMMANDS_MAX`] commands.
     #[error("compound command has {0} commands, the limit is {COMMANDS_MAX}")]
     TooMany(u32),
-    /// Several commands within several commands.
+    /// A compound command contains a command that cannot be nested.
     #[error("compound commands cannot be nested")]
     Nested,
     /// A string whose length does not fit its field.
     #[error("string has {0} bytes, the limit is 4294967294")]
     TooLong(usize),
-    /// Not what the store answers.
+    /// The bytes are not a valid [`Outcome`].
     #[error("result is malformed")]
     Result,
 }

@@ -1,4 +1,4 @@
-//! What the store answers, and its bytes: a tag and what belongs to it.
+//! Command results and their encoding: a tag byte followed by the payload.
 
 use super::strings::length;
 use super::{CommandError, Fields};
@@ -13,23 +13,23 @@ const VALUES: u8 = 5;
 const FAILURE: u8 = 6;
 const RESULTS: u8 = 7;
 
-/// Longest result of a command with a short one ([`super::Command::has_short_result`]): a number.
+/// The size of an integer result, which is the longest [short result](super::Command::has_short_result).
 const SHORT_RESULT_BYTES: usize = 9;
-/// What such a result takes among several, its length included.
+/// The size of a short result within a compound result, including its length prefix.
 #[doc(hidden)]
-pub const SHORT_SHARE_BYTES: usize = 4 + SHORT_RESULT_BYTES;
+pub const SHORT_ENTRY_BYTES: usize = 4 + SHORT_RESULT_BYTES;
 
-/// Length of a value that is not there.
+/// The length that marks a missing value.
 const NO_VALUE: u32 = u32::MAX;
 
-/// Why a command that is one was not executed. Nothing changed. The words are those of Redis.
+/// Why a valid command was not executed. The store is unchanged, and the messages follow Redis.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Error)]
 #[repr(u8)]
 pub enum Failure {
-    /// INCR of something else.
+    /// The value to increment is not an integer.
     #[error("value is not an integer or out of range")]
     NotAnInteger = 1,
-    /// INCR beyond 64 bits.
+    /// The increment would overflow an `i64`.
     #[error("increment or decrement would overflow")]
     Overflow = 2,
     /// A value of more than [`super::VALUE_BYTES_MAX`].
@@ -38,13 +38,13 @@ pub enum Failure {
     /// A deadline that does not fit 64 bits.
     #[error("invalid expire time")]
     Expiry = 4,
-    /// As much is stored as may be.
+    /// The store has reached its size limit.
     #[error("command not allowed when used memory > 'maxmemory'.")]
     OutOfMemory = 5,
-    /// There would be a result, and it is too long to be returned.
+    /// The result would exceed its size limit.
     #[error("the result exceeds this group's response size limit; request less at a time")]
     ResultTooLong = 6,
-    /// Keys so long, and a pattern with so many stars, that nobody would wait for it.
+    /// Matching the pattern against a key exceeds the work limit.
     #[error("this pattern is too expensive to match against keys of this length")]
     PatternTooHard = 7,
 }
@@ -64,7 +64,7 @@ impl Failure {
     }
 }
 
-/// What the store answers.
+/// The result of a command.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<'a> {
     /// No such key.
@@ -73,8 +73,7 @@ pub enum Outcome<'a> {
     Done,
     /// The value read.
     Value(&'a [u8]),
-    /// The command was not one. A leader refuses these; if one is in the log all the same, every replica
-    /// answers it alike.
+    /// The command is malformed. Leaders reject such commands, but if one is logged, every replica returns this result.
     Invalid,
     /// A number.
     Integer(i64),
@@ -87,7 +86,7 @@ pub enum Outcome<'a> {
 }
 
 impl<'a> Outcome<'a> {
-    /// Reads a result.
+    /// Decodes a result.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, CommandError> {
         match bytes {
             [ABSENT] => Ok(Self::Absent),
@@ -132,7 +131,7 @@ impl<'a> Outcome<'a> {
     }
 }
 
-/// Values, some of which may not be there: `bytes u32` (all ones: not there) and the value, for each.
+/// A list of optional values. Each has a `u32` length prefix, which is `u32::MAX` for a missing value.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct Values<'a>(&'a [u8]);
 
@@ -162,7 +161,7 @@ impl<'a> Values<'a> {
     }
 }
 
-/// Writes a result of several results.
+/// A writer for a compound result.
 pub(super) struct Results<'a>(&'a mut Vec<u8>);
 
 impl<'a> Results<'a> {
@@ -188,7 +187,7 @@ fn next_value<'a>(fields: &mut Fields<'a>) -> Result<Option<&'a [u8]>, CommandEr
     }
 }
 
-/// The result if it takes at most `bytes_max`, else a failure that says so.
+/// Returns `result` if it fits `bytes_max`, and an encoded [`Failure::ResultTooLong`] otherwise.
 pub fn fitting(result: &[u8], bytes_max: usize) -> &[u8] {
     const TOO_LONG: [u8; 2] = [FAILURE, Failure::ResultTooLong as u8];
     if result.len() <= bytes_max { result } else { &TOO_LONG }

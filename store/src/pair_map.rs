@@ -3,7 +3,7 @@
 //! A search spends most of its time on mispredicted comparisons. So a map that has grown is split by the top bits of the hash, which
 //! replace that many comparisons. A clone shares all nodes.
 
-use super::key::{Key, Name};
+use super::key::{Key, KeyRef};
 use super::pairs::Pair;
 
 /// At each of these sizes, a map grows to twice as many shards as pairs. A small map thus stays cheap to create and to clone.
@@ -38,24 +38,24 @@ impl PairMap {
         self.len
     }
 
-    pub fn get(&self, name: Name<'_>) -> Option<(&Key, &Pair)> {
+    pub fn get(&self, name: KeyRef<'_>) -> Option<(&Key, &Pair)> {
         self.shards[self.index(name.hash)].get_key_value(&name)
     }
 
     /// The first pair whose key has this hash.
     pub fn get_by_hash(&self, hash: u64) -> Option<&Pair> {
-        let (key, pair) = self.shards[self.index(hash)].get_next(&Name::before(hash))?;
+        let (key, pair) = self.shards[self.index(hash)].get_next(&KeyRef::lower_bound(hash))?;
         (key.hash() == hash).then_some(pair)
     }
 
-    pub fn get_mut(&mut self, name: Name<'_>) -> Option<&mut Pair> {
+    pub fn get_mut(&mut self, name: KeyRef<'_>) -> Option<&mut Pair> {
         self.shard_mut(name.hash).get_mut(&name)
     }
 
     pub fn insert(&mut self, key: Key, pair: Pair) {
         if SPLIT_PAIRS.contains(&self.len) && self.shards.len() < self.len {
-            let whole = std::mem::replace(&mut self.shards, vec![Shard::default(); 2 * self.len]);
-            whole
+            let old_shards = std::mem::replace(&mut self.shards, vec![Shard::default(); 2 * self.len]);
+            old_shards
                 .into_iter()
                 .flatten()
                 .for_each(|(key, pair)| _ = self.shard_mut(key.hash()).insert(key, pair));
@@ -63,7 +63,7 @@ impl PairMap {
         self.len += usize::from(self.shard_mut(key.hash()).insert(key, pair).is_none());
     }
 
-    pub fn remove(&mut self, name: Name<'_>) -> Option<(Key, Pair)> {
+    pub fn remove(&mut self, name: KeyRef<'_>) -> Option<(Key, Pair)> {
         self.shard_mut(name.hash).remove_with_key(&name).inspect(|_| self.len -= 1)
     }
 
@@ -74,7 +74,7 @@ impl PairMap {
     /// The pairs whose keys have at least this hash.
     pub fn iter_from(&self, hash: u64) -> impl Iterator<Item = (&Key, &Pair)> {
         let index = self.index(hash);
-        self.shards[index].range(Name::before(hash)..).chain(self.shards[index + 1..].iter().flatten())
+        self.shards[index].range(KeyRef::lower_bound(hash)..).chain(self.shards[index + 1..].iter().flatten())
     }
 }
 
@@ -89,16 +89,16 @@ mod tests {
         for chunk in keys.chunks(5) {
             for key in chunk {
                 map.insert(
-                    Name::new(key).to_key(),
+                    KeyRef::new(key).to_key(),
                     Pair { value: key[..].into(), deadline_ms: None, chain: Default::default() },
                 );
             }
             clones.push(map.clone());
         }
-        assert!(keys.iter().all(|key| *map.remove(Name::new(key)).unwrap().1.value == *key));
+        assert!(keys.iter().all(|key| *map.remove(KeyRef::new(key)).unwrap().1.value == *key));
         assert_eq!((map.len(), map.iter().count()), (0, 0));
         for (chunks, map) in (1..).zip(clones) {
-            let mut hashes: Vec<_> = keys[..chunks * 5].iter().map(|key| Name::new(key).hash).collect();
+            let mut hashes: Vec<_> = keys[..chunks * 5].iter().map(|key| KeyRef::new(key).hash).collect();
             hashes.sort_unstable();
             assert_eq!(map.len(), hashes.len());
             assert!(

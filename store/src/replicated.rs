@@ -1,13 +1,16 @@
-//! The store as what a group replicates: its commands as bytes, and its state in snapshots.
+//! The [`StateMachine`] implementation and the snapshot format.
 //!
-//! An image is the number of pairs (u64), then each pair by ascending key: `key_bytes u32, value_bytes u32, deadline_ms u64`
-//! (0: none)`, key, value`. That is version 0. Once a key was watched, [what is watched](super::watches) follows: version 1.
-//! Version 2 appends watched patterns, reservations and scripts. It is used only while there are any, which takes protocol version 3.
+//! - Version 0 has the number of pairs (`u64`), then each pair in key order: `key_bytes u32, value_bytes u32,
+//!   deadline_ms u64` (0 for none), key and value.
+//! - Version 1 appends the [watches](super::watches). It is used once a key has been watched.
+//! - Version 2 appends watched patterns, reservations and scripts. It is used only while there are any, which
+//!   requires protocol version 3.
 
 use std::io::Read;
 
 use electrode_replica::{
-    ANSWER_BYTES_MAX, At, Changes, Ground, Halt, Image, RestoreError, StateMachine, Stats, Verb,
+    At, CacheKey, Halt, Image, Invalidations, RESPONSE_BYTES_MAX, RequestKind, RestoreError, StateMachine,
+    Stats,
 };
 use zerocopy::byteorder::little_endian::{U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -20,7 +23,8 @@ use super::watches::Watches;
 use super::watches::patterns::Patterns;
 use super::{Command, KEPT_RESULT_BYTES_MAX, KvStore};
 
-const _: () = assert!(KEPT_RESULT_BYTES_MAX <= ANSWER_BYTES_MAX, "no answer to a write is dropped");
+const _: () =
+    assert!(KEPT_RESULT_BYTES_MAX <= RESPONSE_BYTES_MAX, "every write result fits the client table");
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
@@ -31,25 +35,25 @@ struct PairHeader {
 }
 
 impl StateMachine for KvStore {
-    /// Whatever the bytes are, every member answers them alike.
-    fn apply(&mut self, command: &[u8], _at: At, answer: &mut Vec<u8>) -> Result<(), Halt> {
-        KvStore::apply(self, command, answer);
+    /// Never halts, because malformed commands have a deterministic result too.
+    fn apply(&mut self, command: &[u8], _at: At, result: &mut Vec<u8>) -> Result<(), Halt> {
+        KvStore::apply(self, command, result);
         Ok(())
     }
 
-    fn read(&self, query: &[u8], answer: &mut Vec<u8>) {
-        KvStore::read(self, query, answer);
+    fn read(&self, query: &[u8], result: &mut Vec<u8>) {
+        KvStore::read(self, query, result);
     }
 
-    fn read_at_time(&self, query: &[u8], time_ms: u64, answer: &mut Vec<u8>) {
-        self.read_at(query, time_ms, answer);
+    fn read_at_time(&self, query: &[u8], time_ms: u64, result: &mut Vec<u8>) {
+        self.read_at(query, time_ms, result);
     }
 
     fn image(&self) -> Image {
-        let (spaces, watches, scripting) = (self.snapshot(), self.watches.clone(), self.scripting.clone());
-        let count = spaces.iter().map(PairMap::len).sum::<usize>() as u64;
+        let (keyspaces, watches, scripting) = (self.snapshot(), self.watches.clone(), self.scripting.clone());
+        let count = keyspaces.iter().map(PairMap::len).sum::<usize>() as u64;
         let version = image_version(&watches, &scripting);
-        // To the byte, or it is written once more to find that out.
+        // An exact size saves encoding the image twice.
         let bytes = (self.bytes() - count * (PAIR_OVERHEAD_BYTES - size_of::<PairHeader>() as u64)) as usize
             + if version >= 1 { size_of_val(&count) + watches.image_bytes() } else { 0 }
             + if version >= 2 { watches.patterns.image_bytes() + scripting.image_bytes() } else { 0 };
@@ -58,7 +62,7 @@ impl StateMachine for KvStore {
                 out.write_all(&count.to_le_bytes())?;
             }
             let mut sorted: Vec<_> =
-                spaces.iter().flat_map(PairMap::iter).map(|(key, pair)| (&key.bytes, pair)).collect();
+                keyspaces.iter().flat_map(PairMap::iter).map(|(key, pair)| (&key.bytes, pair)).collect();
             sorted.sort_unstable_by(|a, b| a.0.cmp(b.0));
             for (key, pair) in sorted {
                 let header = PairHeader {
@@ -82,7 +86,7 @@ impl StateMachine for KvStore {
         .with_bytes(bytes)
         .immutable()
         .with_verifier(|version, image| read_image(version, image, |_, _, _| {}).map(drop));
-        // The number of pairs is in the head of the snapshot, as the first release has it.
+        // As in release 0.1.0, version 0 stores the number of pairs in the snapshot header.
         if version >= 1 { image } else { image.counted(count) }
     }
 
@@ -97,26 +101,26 @@ impl StateMachine for KvStore {
         true
     }
 
-    fn check(&self, request: &[u8], asked: Verb) -> Option<Verb> {
+    fn check(&self, request: &[u8], requested: RequestKind) -> Option<RequestKind> {
         match Command::parse(request) {
             Ok(Command::Many { commands } | Command::IfUnchanged { commands, .. })
                 if scans_too_much(commands) =>
             {
                 None
             }
-            Ok(command) if command.is_read() => Some(Verb::Read),
-            Ok(_) => (asked == Verb::Write).then_some(Verb::Write),
-            Err(_) if ScriptCommand::parse(request).ok()?.is_read() => Some(Verb::Read),
-            Err(_) => (asked == Verb::Write).then_some(Verb::Write),
+            Ok(command) if command.is_read() => Some(RequestKind::Read),
+            Ok(_) => (requested == RequestKind::Write).then_some(RequestKind::Write),
+            Err(_) if ScriptCommand::parse(request).ok()?.is_read() => Some(RequestKind::Read),
+            Err(_) => (requested == RequestKind::Write).then_some(RequestKind::Write),
         }
     }
 
     fn is_recent(&self, command: &[u8]) -> bool {
-        Command::is_recent(command) || ScriptCommand::is_one(command)
+        Command::is_version_gated(command) || ScriptCommand::is_script_command(command)
     }
 
     fn required_protocol_version(&self, request: &[u8]) -> u8 {
-        if ScriptCommand::is_one(request) { 3 } else { 1 }
+        if ScriptCommand::is_script_command(request) { 3 } else { 1 }
     }
 
     fn grows(&self, command: &[u8]) -> bool {
@@ -139,16 +143,16 @@ impl StateMachine for KvStore {
     }
 
     fn ends_ms(&self, query: &[u8]) -> Option<u64> {
-        self.end_of(query)
+        self.result_deadline(query)
     }
 
-    fn ground(&self, query: &[u8]) -> Option<Ground> {
-        self.ground_of(query)
+    fn ground(&self, query: &[u8]) -> Option<CacheKey> {
+        self.cache_key_of(query)
     }
 
-    fn changes(&self, command: &[u8], changes: &mut Changes) {
+    fn changes(&self, command: &[u8], changes: &mut Invalidations) {
         if let Ok(command) = Command::parse(unwrapped(command)) {
-            command.changes(changes);
+            command.invalidate(changes);
         }
     }
 
@@ -170,16 +174,16 @@ fn image_version(watches: &Watches, scripting: &Scripting) -> u32 {
     if watches.patterns.is_empty() && scripting.is_empty() { (!watches.is_empty()).into() } else { 2 }
 }
 
-/// Decodes an image and passes each key, value and deadline to `take`.
+/// Decodes an image and passes each key, value and deadline to `on_pair`.
 fn read_image(
     version: u32,
     image: &mut dyn Read,
-    mut take: impl FnMut(&[u8], &[u8], Option<u64>),
+    mut on_pair: impl FnMut(&[u8], &[u8], Option<u64>),
 ) -> Result<(Watches, Scripting), RestoreError> {
     if version > 2 {
         return Err(RestoreError::Version(version));
     }
-    let unreadable = |what: &str| RestoreError::Unreadable(what.to_owned());
+    let unreadable = |reason: &str| RestoreError::Unreadable(reason.to_owned());
     let mut count = U64::ZERO;
     image.read_exact(count.as_mut_bytes())?;
     let (mut last, mut key, mut value) = (None::<Vec<u8>>, Vec::new(), Vec::new());
@@ -188,7 +192,7 @@ fn read_image(
         image.read_exact(header.as_mut_bytes())?;
         for (out, bytes) in [(&mut key, header.key_bytes), (&mut value, header.value_bytes)] {
             out.clear();
-            // Memory is taken for what is there only.
+            // Allocate as the data arrives, rather than trusting the length.
             if image.take(bytes.get().into()).read_to_end(out)? < bytes.get() as usize {
                 return Err(unreadable("a key-value pair is truncated"));
             }
@@ -197,7 +201,7 @@ fn read_image(
             return Err(unreadable("keys are not in order"));
         }
         let deadline_ms = header.deadline_ms.get();
-        take(&key, &value, (deadline_ms != 0).then_some(deadline_ms));
+        on_pair(&key, &value, (deadline_ms != 0).then_some(deadline_ms));
         last.get_or_insert_default().clone_from(&key);
     }
     let mut watches = if version >= 1 { Watches::read(image)? } else { Watches::default() };

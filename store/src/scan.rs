@@ -1,17 +1,17 @@
-//! Walking through the keys of a database, some at a time.
+//! SCAN: incremental iteration over a database.
 //!
-//! Whoever walks from 0 until the cursor is 0 again meets every key that was there all the time, at whichever replica he goes on:
-//! keys stand in the order of their hash, and a cursor is a place in it.
+//! Keys are ordered by hash, and a cursor is a position in that order. A full scan therefore returns every
+//! key that existed throughout, even if it switches replicas.
 
 use super::databases::database_of;
 use super::pattern::Pattern;
 use super::{Failure, KvStore};
 
-/// Keys that are looked at in one step at most: few enough that nobody waits for it.
+/// The most keys that one step examines, which keeps it from delaying other requests.
 pub const SCAN_KEYS_MAX: usize = 10_000;
-/// Cursors have 53 bits, which clients that count in floating point take as they are. Keys of one cursor come together.
+/// Cursors have 53 bits, so that clients can hold them in a double. Keys with the same cursor are returned together.
 const CURSOR_SHIFT: u32 = 11;
-/// Comparisons of a byte with a pattern in one step.
+/// The most pattern comparisons per step.
 const COMPARISONS_MAX: usize = 10_000_000;
 /// Visiting a key takes about as long as this many comparisons.
 const KEY_COST: usize = 32;
@@ -19,7 +19,7 @@ const KEY_COST: usize = 32;
 pub(super) const STEP_COST_MAX: usize = SCAN_KEYS_MAX * KEY_COST + COMPARISONS_MAX;
 
 impl KvStore {
-    /// The next place, and the keys from `cursor` to there that are like `pattern`, in `bytes_max` at most.
+    /// Returns the next cursor and the matching keys from `cursor` up to it. Their encoding fits `bytes_max`.
     #[doc(hidden)]
     pub fn scan(
         &self,
@@ -29,38 +29,38 @@ impl KvStore {
         pattern: &[u8],
         bytes_max: usize,
     ) -> Result<(u64, Vec<&[u8]>), Failure> {
-        // The next place comes along.
-        let (mut found, mut room) =
+        // Reserve space for the tag and the next cursor.
+        let (mut found, mut available) =
             (Vec::new(), bytes_max.checked_sub(1 + 4 + 8).ok_or(Failure::ResultTooLong)?);
         let (pattern, mut comparisons) = (Pattern::new(pattern), COMPARISONS_MAX);
-        let Some(space) = self.space(database) else { return Ok((0, found)) };
+        let Some(keyspace) = self.keyspace(database) else { return Ok((0, found)) };
         let Some(first) = cursor.checked_mul(1 << CURSOR_SHIFT) else { return Ok((0, found)) };
-        let (count, mut looked_at) = ((count as usize).clamp(1, SCAN_KEYS_MAX), 0);
-        // Where the keys of the last place begin among those found.
-        let (mut place, mut begin) = (None, 0);
-        for (key, pair) in space.pairs.iter_from(first) {
-            let here = key.hash() >> CURSOR_SHIFT;
-            if place != Some(here) {
-                if looked_at >= count {
-                    return Ok((here, found));
+        let (count, mut examined) = ((count as usize).clamp(1, SCAN_KEYS_MAX), 0);
+        // The current cursor position, and the index in `found` of its first key.
+        let (mut position, mut position_start) = (None, 0);
+        for (key, pair) in keyspace.pairs.iter_from(first) {
+            let key_cursor = key.hash() >> CURSOR_SHIFT;
+            if position != Some(key_cursor) {
+                if examined >= count {
+                    return Ok((key_cursor, found));
                 }
-                (place, begin) = (Some(here), found.len());
+                (position, position_start) = (Some(key_cursor), found.len());
             }
-            looked_at += 1;
-            if !self.is_there(pair) {
+            examined += 1;
+            if !self.is_live(pair) {
                 continue;
             }
-            let taken = match pattern.matches(database_of(&key.bytes).1, &mut comparisons) {
+            let remaining = match pattern.matches(database_of(&key.bytes).1, &mut comparisons) {
                 Some(false) => continue,
-                Some(true) => room.checked_sub(4 + key.bytes.len()).ok_or(Failure::ResultTooLong),
+                Some(true) => available.checked_sub(4 + key.bytes.len()).ok_or(Failure::ResultTooLong),
                 None => Err(Failure::PatternTooHard),
             };
-            match taken {
-                Ok(rest) => room = rest,
+            match remaining {
+                Ok(rest) => available = rest,
                 // The next step begins here.
-                Err(_) if here > cursor => {
-                    found.truncate(begin);
-                    return Ok((here, found));
+                Err(_) if key_cursor > cursor => {
+                    found.truncate(position_start);
+                    return Ok((key_cursor, found));
                 }
                 Err(failure) => return Err(failure),
             }
@@ -70,7 +70,7 @@ impl KvStore {
     }
 }
 
-/// The cursor at which a walk meets the key that the store calls `name`.
+/// Returns the cursor position of a key, given with its database prefix.
 pub fn cursor_of(name: &[u8]) -> u64 {
     super::key::hash(name) >> CURSOR_SHIFT
 }
@@ -91,8 +91,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn patterns_are_those_of_redis() {
-        for (pattern, like, unlike) in [
+    fn patterns_match_like_redis() {
+        for (pattern, matching, non_matching) in [
             ("", &["", "a"][..], &[][..]),
             ("*", &["", "abc"], &[]),
             ("h?llo", &["hello", "hallo"], &["hllo", "heello"]),
@@ -107,18 +107,18 @@ mod tests {
             ("a\\", &["a\\"], &["a"]),
             ("user:*:name", &["user:1:name", "user::name"], &["user:1:mail"]),
         ] {
-            for (words, expected) in [(like, true), (unlike, false)] {
-                for word in words {
-                    let is_like = Pattern::new(pattern.as_bytes()).matches(word.as_bytes(), &mut 1000);
-                    assert_eq!(is_like, Some(expected), "{word} {pattern}");
+            for (candidates, expected) in [(matching, true), (non_matching, false)] {
+                for candidate in candidates {
+                    let is_match = Pattern::new(pattern.as_bytes()).matches(candidate.as_bytes(), &mut 1000);
+                    assert_eq!(is_match, Some(expected), "{candidate} {pattern}");
                 }
             }
         }
         let (key, pattern) = ("a".repeat(60_000), format!("*{}b", "a".repeat(30_000)));
         let mut store = KvStore::default();
         store.set(key.as_bytes(), b"", None);
-        let (first, none) = store.scan(0, 0, 1, pattern.as_bytes(), 1 << 20).unwrap();
-        assert_eq!(none.len(), 0);
+        let (first, found) = store.scan(0, 0, 1, pattern.as_bytes(), 1 << 20).unwrap();
+        assert_eq!(found.len(), 0);
         assert_eq!(store.scan(0, first, 1, pattern.as_bytes(), 1 << 20), Err(Failure::PatternTooHard));
     }
 
@@ -135,8 +135,8 @@ mod tests {
         }
     }
 
-    /// All keys of a database, `count` at a time.
-    fn walk(store: &KvStore, database: u8, count: u32, bytes_max: usize) -> Vec<Vec<u8>> {
+    /// Scans a whole database.
+    fn scan_all(store: &KvStore, database: u8, count: u32, bytes_max: usize) -> Vec<Vec<u8>> {
         let (mut all, mut cursor) = (Vec::new(), 0);
         loop {
             let (next, keys) = store.scan(database, cursor, count, b"*", bytes_max).unwrap();
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_is_met_once() {
+    fn scan_returns_every_key_once() {
         let mut store = KvStore::default();
         let mut keys = [BTreeSet::new(), BTreeSet::new()];
         for n in 0..1000_u32 {
@@ -162,9 +162,9 @@ mod tests {
         store.set(b"gone", b"", Some(0));
         for (count, bytes_max) in [(1, 1000), (7, 1000), (300, 1000), (u32::MAX, 1 << 20)] {
             for (database, keys) in keys.iter().enumerate() {
-                let met = walk(&store, database as u8, count, bytes_max);
-                assert_eq!(met.len(), keys.len());
-                assert_eq!(met.into_iter().collect::<BTreeSet<_>>(), *keys);
+                let seen = scan_all(&store, database as u8, count, bytes_max);
+                assert_eq!(seen.len(), keys.len());
+                assert_eq!(seen.into_iter().collect::<BTreeSet<_>>(), *keys);
             }
         }
         let (first, _) = store.scan(0, 0, 10, b"*", 16).unwrap();

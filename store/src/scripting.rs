@@ -27,7 +27,7 @@ const LOAD: u8 = 24;
 const FLUSH: u8 = 25;
 const SOURCE: u8 = 26;
 
-/// What [`ScriptCommand::Finish`] adds to its commit.
+/// The bytes that [`ScriptCommand::Finish`] adds to its commit.
 pub const FINISH_HEADER_BYTES: usize = 9;
 /// The longest script. Compiling cannot be interrupted, and takes quadratic time at worst.
 pub const SOURCE_BYTES_MAX: usize = 128 << 10;
@@ -53,8 +53,8 @@ pub enum Reserve {
 pub enum ScriptCommand<'a> {
     /// Watches and reads keys. If earlier rounds have reserved one, returns their number as an `Integer`: the round is queued, and asks again.
     ///
-    /// Otherwise returns `Results`: the turn of the watch, 1 if the round holds a reservation, the clock, and the results of `Get` and
-    /// `ExpireTime` for as many names as fit.
+    /// Otherwise returns `Results`: the watch's sequence number, 1 if the round holds a reservation, the
+    /// clock, and the results of `Get` and `ExpireTime` for as many names as fit.
     Begin {
         /// A random ID other than 0.
         round: u64,
@@ -72,18 +72,18 @@ pub enum ScriptCommand<'a> {
         /// An encoded [`Command::Commit`].
         commit: &'a [u8],
     },
-    /// Stores a script: `Done`.
+    /// Stores a script. Returns `Done`.
     Load {
-        /// Its name.
+        /// The script's hash.
         sha: Sha,
-        /// Its text.
+        /// The script's source.
         source: &'a [u8],
     },
-    /// Removes all scripts: `Done`.
+    /// Removes all scripts. Returns `Done`.
     Flush,
-    /// Reads a script: `Value` or `Absent`.
+    /// Reads a script. Returns `Value` or `Absent`.
     Source {
-        /// Its name.
+        /// The script's hash.
         sha: Sha,
     },
 }
@@ -91,7 +91,7 @@ pub enum ScriptCommand<'a> {
 impl<'a> ScriptCommand<'a> {
     /// Whether `command` has one of these operations.
     #[inline]
-    pub fn is_one(command: &[u8]) -> bool {
+    pub fn is_script_command(command: &[u8]) -> bool {
         matches!(command, [BEGIN..=SOURCE, ..])
     }
 
@@ -205,7 +205,7 @@ impl KvStore {
                 reservations.release(round);
                 match (round == 0 && !reservations.is_empty()).then(|| Command::parse(commit)) {
                     Some(Ok(Command::Commit { watched, .. }))
-                        if reservations.cover_any(Watched::rows(watched).map(|[key, _]| key)) =>
+                        if reservations.cover_any(Watched::entries(watched).map(|[key, _]| key)) =>
                     {
                         Outcome::Absent
                     }
@@ -235,7 +235,7 @@ impl KvStore {
     }
 
     fn begin(&mut self, names: Strings<'_>, is_reserved: bool, result: &mut Vec<u8>) {
-        /// The length and the tag of a result, and the same with a number.
+        /// The length prefix and tag of each nested result.
         const FRAME_BYTES: usize = 5;
         const NUMBER_BYTES: usize = FRAME_BYTES + 8;
 

@@ -1,6 +1,6 @@
 //! One client session of the store ([`electrode_replica::client::session`]).
 
-use electrode_replica::Verb;
+use electrode_replica::RequestKind;
 use electrode_replica::client::session::{self, Commands};
 
 pub use electrode_replica::client::session::{CommandTooLong, Group, RequestError, Step, random_id};
@@ -9,15 +9,15 @@ pub use electrode_replica::wire::message::READ;
 use super::scripting::ScriptCommand;
 use super::{Command, KvStore};
 
-/// A session with at most one request under way.
+/// A session with at most one request in flight.
 pub type Session = session::Session<KvStore>;
 
 impl Commands for KvStore {
-    fn verb(command: &[u8]) -> Verb {
+    fn verb(command: &[u8]) -> RequestKind {
         let reads = match Command::parse(command) {
             Ok(command) => command.is_read(),
             Err(_) => ScriptCommand::parse(command).is_ok_and(|command| command.is_read()),
         };
-        if reads { Verb::Read } else { Verb::Write }
+        if reads { RequestKind::Read } else { RequestKind::Write }
     }
 }

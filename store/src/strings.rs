@@ -1,16 +1,16 @@
-//! Several strings in one command: `bytes u32` and the string, for each.
+//! Lists of byte strings within commands. Each string is encoded with a `u32` length prefix.
 
 use super::{CommandError, Fields};
 use bytes::BufMut;
 
-/// A list of strings, as somebody has them or as they are encoded.
+/// A list of byte strings, borrowed either as slices or in encoded form.
 #[derive(Copy, Clone, Debug)]
 pub struct Strings<'a>(Form<'a>);
 
 #[derive(Copy, Clone, Debug)]
 enum Form<'a> {
     Slices(&'a [&'a [u8]]),
-    /// Looked over by [`Strings::parse`].
+    /// Validated by [`Strings::parse`].
     Encoded {
         count: usize,
         bytes: &'a [u8],
@@ -18,17 +18,17 @@ enum Form<'a> {
 }
 
 impl<'a> Strings<'a> {
-    /// A list in memory.
+    /// Wraps a list of slices.
     pub fn new(slices: &'a [&'a [u8]]) -> Self {
         Self(Form::Slices(slices))
     }
 
-    /// Reads `count` strings, which must be all that there is.
+    /// Decodes exactly `count` strings, which must fill `bytes`.
     pub(super) fn parse(count: u32, bytes: &'a [u8]) -> Result<Self, CommandError> {
         Self::parse_with(count, bytes, |_| Ok(()))
     }
 
-    /// The same, if `check` takes each of them.
+    /// Like [`Self::parse`], and validates each string with `check`.
     #[inline]
     pub(super) fn parse_with(
         count: u32,
@@ -44,7 +44,7 @@ impl<'a> Strings<'a> {
         Ok(Self(Form::Encoded { count: count as usize, bytes }))
     }
 
-    /// Appends the strings, without their number.
+    /// Appends the strings, without their count.
     pub(super) fn encode(&self, out: &mut impl BufMut) -> Result<(), CommandError> {
         for string in self.iter() {
             out.put_u32_le(length(string)?);
@@ -61,7 +61,7 @@ impl<'a> Strings<'a> {
         }
     }
 
-    /// Whether there is none.
+    /// Whether the list is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -86,7 +86,7 @@ impl<'a> Strings<'a> {
         })
     }
 
-    /// The strings two by two, as MSET has them.
+    /// Iterates over the strings as key-value pairs.
     pub fn pairs(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         let mut strings = self.iter();
         std::iter::from_fn(move || Some((strings.next()?, strings.next()?)))
@@ -101,7 +101,7 @@ impl PartialEq for Strings<'_> {
 
 impl Eq for Strings<'_> {}
 
-/// The length as it is written. The largest number is kept for what is not there.
+/// Returns a string's length prefix. `u32::MAX` is reserved for missing values.
 pub(super) fn length(string: &[u8]) -> Result<u32, CommandError> {
     u32::try_from(string.len())
         .ok()

@@ -1,4 +1,4 @@
-//! Bytes of commands and results, and what each command does.
+//! Tests of command encoding and execution.
 
 mod leader;
 mod model;
@@ -24,8 +24,8 @@ fn run(store: &mut KvStore, command: Command<'_>) -> Vec<u8> {
     result
 }
 
-/// The result, printed: short to write down.
-fn said(store: &mut KvStore, command: Command<'_>) -> String {
+/// Runs a command and returns its result as text.
+fn show(store: &mut KvStore, command: Command<'_>) -> String {
     let result = run(store, command);
     match Outcome::parse(&result).unwrap() {
         Outcome::Value(value) => format!("{:?}", String::from_utf8_lossy(value)),
@@ -45,7 +45,7 @@ fn set_with(key: &'static str, value: &'static str, options: SetOptions) -> Comm
 
 const KEEP: SetOptions = SetOptions { condition: None, expiry: Expiry::Keep, return_old: false };
 
-fn within(ms: i64) -> SetOptions {
+fn expires_in(ms: i64) -> SetOptions {
     SetOptions { expiry: Expiry::In(ms), ..SetOptions::default() }
 }
 
@@ -80,11 +80,11 @@ fn layout_is_the_documented_one() {
 }
 
 #[test]
-fn what_the_first_release_does_not_know_is_known_as_such() {
+fn commands_newer_than_0_1_0_are_version_gated() {
     let set = encoded(Command::Set { key: b"k", value: b"v" });
-    let elsewhere = databases::name_in(3, b"k");
-    let (keys, pairs) = ([&b"k"[..], &elsewhere], [&elsewhere[..], b"v"]);
-    for recent in [
+    let prefixed = databases::name_in(3, b"k");
+    let (keys, pairs) = ([&b"k"[..], &prefixed], [&prefixed[..], b"v"]);
+    for gated in [
         Command::Flush { database: None },
         Command::Scan { database: 0, cursor: 0, count: 1, pattern: b"" },
         Command::ExpireTime { key: b"k" },
@@ -96,19 +96,22 @@ fn what_the_first_release_does_not_know_is_known_as_such() {
             absolute: true,
             condition: Some(ExpiryCondition::EarlierThanSome),
         },
-        Command::Set { key: &elsewhere, value: b"v" },
+        Command::Set { key: &prefixed, value: b"v" },
         Command::DelMany { keys: Strings::new(&keys) },
         Command::MSet { pairs: Strings::new(&pairs) },
     ] {
-        let recent = encoded(recent);
+        let gated = encoded(gated);
         let many = |commands: &[&[u8]]| encoded(Command::Many { commands: Strings::new(commands) });
-        assert!(Command::is_recent(&recent) && Command::is_recent(&many(&[&set, &recent])), "{recent:?}");
-        assert!(!Command::is_recent(&set) && !Command::is_recent(&many(&[&set, &set])));
+        assert!(
+            Command::is_version_gated(&gated) && Command::is_version_gated(&many(&[&set, &gated])),
+            "{gated:?}"
+        );
+        assert!(!Command::is_version_gated(&set) && !Command::is_version_gated(&many(&[&set, &set])));
     }
     for known in
         [Command::DbSize, Command::Ttl { key: b"k" }, Command::DelMany { keys: Strings::new(&keys[..1]) }]
     {
-        assert!(!Command::is_recent(&encoded(known)), "{known:?}");
+        assert!(!Command::is_version_gated(&encoded(known)), "{known:?}");
     }
 }
 
@@ -126,7 +129,7 @@ fn get_set_del() {
 }
 
 #[test]
-fn what_is_no_command_is_answered_alike_and_changes_nothing() {
+fn malformed_command_is_invalid_and_changes_nothing() {
     for (bytes, error) in [
         (&b""[..], CommandError::Truncated),
         (&[1, 0, 0], CommandError::Truncated),
@@ -161,75 +164,75 @@ fn conditions_of_set() {
     let only = |condition| SetOptions { condition: Some(condition), ..SetOptions::default() };
     let absent = only(SetCondition::Absent);
     let present = only(SetCondition::Present);
-    assert_eq!(said(&mut store, set_with("k", "1", present)), "absent");
-    assert_eq!(said(&mut store, set_with("k", "1", absent)), "done");
-    assert_eq!(said(&mut store, set_with("k", "2", absent)), "absent");
-    assert_eq!(said(&mut store, set_with("k", "2", present)), "done");
+    assert_eq!(show(&mut store, set_with("k", "1", present)), "absent");
+    assert_eq!(show(&mut store, set_with("k", "1", absent)), "done");
+    assert_eq!(show(&mut store, set_with("k", "2", absent)), "absent");
+    assert_eq!(show(&mut store, set_with("k", "2", present)), "done");
     let old = SetOptions { return_old: true, ..absent };
-    assert_eq!(said(&mut store, set_with("k", "3", old)), "\"2\"", "returned, not set");
-    assert_eq!(said(&mut store, set_with("new", "3", old)), "absent", "set: there was nothing");
-    assert_eq!(said(&mut store, Command::Get { key: b"new" }), "\"3\"");
-    assert_eq!(said(&mut store, Command::Get { key: b"k" }), "\"2\"");
+    assert_eq!(show(&mut store, set_with("k", "3", old)), "\"2\"", "returned, not set");
+    assert_eq!(show(&mut store, set_with("new", "3", old)), "absent", "set: there was nothing");
+    assert_eq!(show(&mut store, Command::Get { key: b"new" }), "\"3\"");
+    assert_eq!(show(&mut store, Command::Get { key: b"k" }), "\"2\"");
 }
 
 #[test]
-fn numbers_are_redis_numbers() {
+fn integer_parsing_matches_redis() {
     let mut store = KvStore::default();
-    let by = |delta| Command::IncrBy { key: b"n", delta };
-    assert_eq!(said(&mut store, by(1)), "1");
-    assert_eq!(said(&mut store, by(-11)), "-10");
+    let incr_by = |delta| Command::IncrBy { key: b"n", delta };
+    assert_eq!(show(&mut store, incr_by(1)), "1");
+    assert_eq!(show(&mut store, incr_by(-11)), "-10");
     run(&mut store, Command::Set { key: b"n", value: i64::MAX.to_string().as_bytes() });
-    assert_eq!(said(&mut store, by(1)), "increment or decrement would overflow");
-    assert_eq!(said(&mut store, by(-1)), (i64::MAX - 1).to_string());
+    assert_eq!(show(&mut store, incr_by(1)), "increment or decrement would overflow");
+    assert_eq!(show(&mut store, incr_by(-1)), (i64::MAX - 1).to_string());
     for no_number in ["", " 1", "1 ", "+1", "01", "-0", "1.0", "9223372036854775808", "x"] {
         run(&mut store, Command::Set { key: b"n", value: no_number.as_bytes() });
-        assert_eq!(said(&mut store, by(1)), "value is not an integer or out of range", "{no_number}");
-        assert_eq!(said(&mut store, Command::Get { key: b"n" }), format!("{no_number:?}"));
+        assert_eq!(show(&mut store, incr_by(1)), "value is not an integer or out of range", "{no_number}");
+        assert_eq!(show(&mut store, Command::Get { key: b"n" }), format!("{no_number:?}"));
     }
 }
 
 #[test]
-fn time_comes_from_the_batches_alone() {
+fn expiry_follows_cluster_time() {
     let mut store = KvStore::default();
     store.advance(1000);
-    assert_eq!(said(&mut store, set_with("k", "v", within(50))), "done");
-    assert_eq!(said(&mut store, Command::Ttl { key: b"k" }), "50");
+    assert_eq!(show(&mut store, set_with("k", "v", expires_in(50))), "done");
+    assert_eq!(show(&mut store, Command::Ttl { key: b"k" }), "50");
     store.advance(900);
-    assert_eq!(said(&mut store, Command::Ttl { key: b"k" }), "50", "the clock does not go back");
+    assert_eq!(show(&mut store, Command::Ttl { key: b"k" }), "50", "the clock does not go back");
     store.advance(1049);
-    assert_eq!(said(&mut store, Command::Ttl { key: b"k" }), "1");
-    assert_eq!(said(&mut store, set_with("k", "w", KEEP)), "done");
-    assert_eq!(said(&mut store, Command::Append { key: b"k", value: b"w" }), "2");
-    assert_eq!(said(&mut store, Command::DbSize), "1");
+    assert_eq!(show(&mut store, Command::Ttl { key: b"k" }), "1");
+    assert_eq!(show(&mut store, set_with("k", "w", KEEP)), "done");
+    assert_eq!(show(&mut store, Command::Append { key: b"k", value: b"w" }), "2");
+    assert_eq!(show(&mut store, Command::DbSize), "1");
     store.advance(1050);
-    assert_eq!(said(&mut store, Command::Get { key: b"k" }), "absent");
-    assert_eq!(said(&mut store, Command::Ttl { key: b"k" }), "-2");
-    assert_eq!(said(&mut store, Command::DbSize), "0");
+    assert_eq!(show(&mut store, Command::Get { key: b"k" }), "absent");
+    assert_eq!(show(&mut store, Command::Ttl { key: b"k" }), "-2");
+    assert_eq!(show(&mut store, Command::DbSize), "0");
 
-    assert_eq!(said(&mut store, expire(5)), "0");
+    assert_eq!(show(&mut store, expire(5)), "0");
     run(&mut store, Command::Set { key: b"k", value: b"1" });
-    assert_eq!(said(&mut store, Command::Ttl { key: b"k" }), "-1");
-    assert_eq!(said(&mut store, expire(5)), "1");
-    assert_eq!(said(&mut store, Command::IncrBy { key: b"k", delta: 1 }), "2");
-    assert_eq!(said(&mut store, Command::Ttl { key: b"k" }), "5", "INCR keeps the deadline");
-    assert_eq!(said(&mut store, Command::Persist { key: b"k" }), "1");
-    assert_eq!(said(&mut store, Command::Persist { key: b"k" }), "0");
-    assert_eq!(said(&mut store, expire(i64::MAX)), "invalid expire time");
-    assert_eq!(said(&mut store, set_with("k", "v", within(i64::MAX))), "invalid expire time");
-    assert_eq!(said(&mut store, Command::Get { key: b"k" }), "\"2\"", "nothing was changed");
-    assert_eq!(said(&mut store, expire(-1)), "1");
-    assert_eq!(said(&mut store, Command::DbSize), "0");
+    assert_eq!(show(&mut store, Command::Ttl { key: b"k" }), "-1");
+    assert_eq!(show(&mut store, expire(5)), "1");
+    assert_eq!(show(&mut store, Command::IncrBy { key: b"k", delta: 1 }), "2");
+    assert_eq!(show(&mut store, Command::Ttl { key: b"k" }), "5", "INCR keeps the deadline");
+    assert_eq!(show(&mut store, Command::Persist { key: b"k" }), "1");
+    assert_eq!(show(&mut store, Command::Persist { key: b"k" }), "0");
+    assert_eq!(show(&mut store, expire(i64::MAX)), "invalid expire time");
+    assert_eq!(show(&mut store, set_with("k", "v", expires_in(i64::MAX))), "invalid expire time");
+    assert_eq!(show(&mut store, Command::Get { key: b"k" }), "\"2\"", "nothing was changed");
+    assert_eq!(show(&mut store, expire(-1)), "1");
+    assert_eq!(show(&mut store, Command::DbSize), "0");
 }
 
 #[test]
-fn what_is_due_is_dropped_a_few_pairs_an_op() {
+fn expired_pairs_are_freed_incrementally() {
     let mut store = KvStore::default();
     let keys: Vec<[u8; 2]> = (0..1000u16).map(u16::to_be_bytes).collect();
     for key in &keys {
         store.set(key, b"v", Some(10));
     }
     store.advance(10);
-    assert_eq!(store.len(), 0, "gone for everybody at once");
+    assert_eq!(store.len(), 0, "expired keys are invisible at once");
     assert!(keys.iter().all(|key| store.get(key).is_none()));
     let mut left = store.pairs().len();
     while left > 0 {
@@ -248,17 +251,17 @@ fn memory_is_bounded() {
     let full = "command not allowed when used memory > 'maxmemory'.";
     let mut stored = 0;
     let mut key = 0u32;
-    while said(&mut store, Command::Set { key: &key.to_le_bytes(), value: &value }) == "done" {
+    while show(&mut store, Command::Set { key: &key.to_le_bytes(), value: &value }) == "done" {
         stored += 1;
         key += 1;
     }
     assert!((12..20).contains(&stored), "{stored}");
-    assert_eq!(said(&mut store, Command::Set { key: b"another", value: &value }), full);
+    assert_eq!(show(&mut store, Command::Set { key: b"another", value: &value }), full);
     let pairs = [&b"another"[..], &value];
-    assert_eq!(said(&mut store, Command::MSet { pairs: Strings::new(&pairs) }), full);
-    assert_eq!(said(&mut store, Command::Append { key: &[0; 4], value: &value }), full);
-    assert_eq!(said(&mut store, Command::Del { key: &[0; 4] }), "done");
-    assert_eq!(said(&mut store, Command::Set { key: b"another", value: &value }), "done");
+    assert_eq!(show(&mut store, Command::MSet { pairs: Strings::new(&pairs) }), full);
+    assert_eq!(show(&mut store, Command::Append { key: &[0; 4], value: &value }), full);
+    assert_eq!(show(&mut store, Command::Del { key: &[0; 4] }), "done");
+    assert_eq!(show(&mut store, Command::Set { key: b"another", value: &value }), "done");
 
     let mut store = KvStore::default();
     let half = vec![0; VALUE_BYTES_MAX / 2];
@@ -266,25 +269,25 @@ fn memory_is_bounded() {
         run(&mut store, Command::Append { key: b"k", value: &half });
     }
     let too_long = "string exceeds maximum allowed size";
-    assert_eq!(said(&mut store, Command::Append { key: b"k", value: b"1" }), too_long);
+    assert_eq!(show(&mut store, Command::Append { key: b"k", value: b"1" }), too_long);
     let longer = vec![0; VALUE_BYTES_MAX + 1];
     let pairs = [&b"a"[..], b"1", b"b", &longer];
-    assert_eq!(said(&mut store, Command::MSet { pairs: Strings::new(&pairs) }), too_long);
-    assert_eq!(said(&mut store, Command::DbSize), "1", "nothing of it");
+    assert_eq!(show(&mut store, Command::MSet { pairs: Strings::new(&pairs) }), too_long);
+    assert_eq!(show(&mut store, Command::DbSize), "1", "the MSET had no effect");
     let keys = [&b"k"[..]; 100];
-    let result = said(&mut store, Command::MGet { keys: Strings::new(&keys) });
+    let result = show(&mut store, Command::MGet { keys: Strings::new(&keys) });
     assert!(result.starts_with("the result exceeds"), "{result}");
     let old = SetOptions { return_old: true, ..SetOptions::default() };
-    let result = said(&mut store, set_with("k", "v", old));
-    assert!(result.starts_with("the result exceeds"), "it would be kept for the session: {result}");
-    assert_eq!(said(&mut store, Command::Strlen { key: b"k" }), VALUE_BYTES_MAX.to_string());
+    let result = show(&mut store, set_with("k", "v", old));
+    assert!(result.starts_with("the result exceeds"), "too long for the client table: {result}");
+    assert_eq!(show(&mut store, Command::Strlen { key: b"k" }), VALUE_BYTES_MAX.to_string());
 }
 
 #[test]
-fn a_result_that_fits_nowhere_is_replaced() {
+fn oversized_result_becomes_failure() {
     assert_eq!(fitting(&[2, 7, 7], 3), [2, 7, 7]);
-    let instead = Outcome::parse(fitting(&[2, 7, 7], 2));
-    assert_eq!(instead, Ok(Outcome::Failure(Failure::ResultTooLong)));
+    let replacement = Outcome::parse(fitting(&[2, 7, 7], 2));
+    assert_eq!(replacement, Ok(Outcome::Failure(Failure::ResultTooLong)));
 }
 
 #[test]
@@ -309,19 +312,18 @@ fn several_commands_are_executed_in_order() {
     store.read(&encoded(reads), &mut by_read);
     assert_eq!(by_read, run(&mut store, reads));
     store.read(&encoded(many), &mut refused);
-    assert_eq!(said(&mut store, Command::Get { key: b"k" }), "\"2\"", "a read that writes is refused");
+    assert_eq!(show(&mut store, Command::Get { key: b"k" }), "\"2\"", "a read that writes is refused");
 
     let inner = encoded(reads);
     let nested = encoded(Command::Many { commands: Strings::new(&[&inner]) });
     assert_eq!(Command::parse(&nested), Err(CommandError::Nested));
-    let nonsense = encoded(Command::Many { commands: Strings::new(&[b"?"]) });
-    assert_eq!(Command::parse(&nonsense), Err(CommandError::Truncated));
+    let malformed = encoded(Command::Many { commands: Strings::new(&[b"?"]) });
+    assert_eq!(Command::parse(&malformed), Err(CommandError::Truncated));
 }
 
-/// What is kept for each session is bounded, however the command asks for more, and what would return more is not
-/// executed.
+/// The client table caches each write's result, so a command that would return too much is not executed.
 #[test]
-fn results_of_ops_are_short() {
+fn write_results_are_bounded() {
     let mut store = KvStore::default();
     store.set(b"k", &[1; 300], None);
     let old = SetOptions { return_old: true, ..SetOptions::default() };
@@ -350,7 +352,7 @@ fn results_of_ops_are_short() {
             }
         }
     }
-    assert_eq!((executed, refused), (4 * 78, 4 * (256 - 78)), "what travels in one datagram is executed");
+    assert_eq!((executed, refused), (4 * 78, 4 * (256 - 78)), "up to 78 commands are executed");
 }
 
 #[test]
@@ -371,9 +373,9 @@ fn a_write_that_returns_too_much_is_not_executed() {
     }
 }
 
-/// However little each of them is, an op takes no long time.
+/// The limit bounds the duration of an op.
 #[test]
-fn more_commands_than_a_datagram_holds_are_no_command() {
+fn compound_command_count_is_limited() {
     let mut store = KvStore::default();
     for command in [Command::Append { key: b"k", value: b"x" }, Command::Get { key: b"k" }] {
         let command = encoded(command);
@@ -391,22 +393,22 @@ fn more_commands_than_a_datagram_holds_are_no_command() {
 }
 
 #[test]
-fn a_deadline_leaves_the_value_where_it_is() {
+fn changing_deadline_does_not_copy_value() {
     let mut store = KvStore::default();
     store.set(b"k", b"value", None);
     let value = Arc::as_ptr(&store.get(b"k").unwrap().value);
     let contents = store.contents();
     let unmoved = |store: &KvStore| assert_eq!(Arc::as_ptr(&store.get(b"k").unwrap().value), value);
-    assert_eq!(said(&mut store, expire(5)), "1");
+    assert_eq!(show(&mut store, expire(5)), "1");
     unmoved(&store);
     let mut fresh = KvStore::default();
     fresh.set(b"k", b"value", Some(5));
     assert_eq!(store.contents(), fresh.contents());
-    assert_eq!(said(&mut store, Command::Persist { key: b"k" }), "1");
+    assert_eq!(show(&mut store, Command::Persist { key: b"k" }), "1");
     unmoved(&store);
     assert_eq!(store.contents(), contents);
     store.advance(5);
-    assert_eq!(said(&mut store, Command::Get { key: b"k" }), "\"value\"");
+    assert_eq!(show(&mut store, Command::Get { key: b"k" }), "\"value\"");
 }
 
 #[test]
@@ -434,7 +436,7 @@ fn results_round_trip() {
 }
 
 #[test]
-fn a_flush_changes_only_live_keys_whether_more_are_watched_or_stored() {
+fn flush_invalidates_only_watches_of_live_keys() {
     for unwatched in [0, 10] {
         let mut store = KvStore::at(5);
         (0..unwatched).for_each(|n| store.set(&[n], b"", None));

@@ -1,15 +1,16 @@
-//! Which keys changed since somebody began to watch them: what a transaction relies on.
+//! Change tracking for WATCH.
 //!
-//! Only keys that are watched take memory, and a key that is not there can be watched, too. Time is counted in turns: each
-//! [`Watches::watch`] begins one, and a change is noted with the turn in which it comes. Nobody says that he watches no longer, so
-//! the keys that were named longest ago are forgotten, and count as changed.
+//! Each [`Watches::watch`] increments a sequence number, and a change to a watched key records the current
+//! number. Only watched keys use memory, and they need not exist. Clients never unregister, so the least
+//! recently watched keys are evicted and then count as changed.
 //!
-//! In an image: the turn, then twice a number of keys, and `key, turn` of each by ascending key. All are u64, little-endian.
+//! A snapshot holds the sequence number and both generations. Each generation is a count followed by `hash,
+//! sequence number` in hash order. All are little-endian `u64`s.
 
 pub mod patterns;
 
 use self::patterns::Patterns;
-use super::databases::{database_of, name_of};
+use super::databases::{database_of, keyspace_watch_name};
 use super::image_fields::read_number;
 use super::key::hash;
 use electrode_replica::RestoreError;
@@ -17,25 +18,25 @@ use imbl::OrdMap;
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 
-/// So many further keys can be watched before one is forgotten. All replicas must use the same number.
+/// The size of a generation: a key survives at least this many newer ones. All replicas must use the same number.
 const WATCHED_KEYS: usize = 65_536;
 
-/// Keys, by their hash, and the turn of their last change, or the one before they were watched. Two keys of one hash would only have a
-/// transaction be tried again.
-type Turns = OrdMap<u64, u64>;
+/// Maps a key's hash to the sequence number of its last change, or to the one before it was watched. A hash
+/// collision only causes a spurious retry.
+type Generation = OrdMap<u64, u64>;
 
-/// What somebody watches: what his transaction relies on.
+/// The keys that one client watches.
 #[derive(Clone, Debug, Default)]
 pub struct Watched(BTreeMap<u64, u64>);
 
 impl Watched {
-    /// What a key takes of [`Self::bytes`]: its hash, and the turn in which it was watched first.
+    /// The encoded size of a key: its hash and the sequence number at which it was first watched.
     pub const KEY_BYTES: usize = 16;
 
-    /// Adds keys that the store began to watch in `turn`.
-    pub fn add(&mut self, keys: &[&[u8]], turn: u64) {
+    /// Adds keys for which the store's `Watch` command returned `seq`.
+    pub fn add(&mut self, keys: &[&[u8]], seq: u64) {
         for key in keys {
-            self.0.entry(hash(key)).or_insert(turn);
+            self.0.entry(hash(key)).or_insert(seq);
         }
     }
 
@@ -49,88 +50,89 @@ impl Watched {
         self.0.is_empty()
     }
 
-    /// As a command names it.
+    /// Encodes the keys for an `IfUnchanged` or `Commit` command.
     pub fn bytes(&self) -> Vec<u8> {
-        self.0.iter().flat_map(|(key, turn)| [key.to_le_bytes(), turn.to_le_bytes()]).flatten().collect()
+        self.0.iter().flat_map(|(key, seq)| [key.to_le_bytes(), seq.to_le_bytes()]).flatten().collect()
     }
 
-    /// Decodes [`Self::bytes`] into each key's hash and turn.
-    pub(super) fn rows(bytes: &[u8]) -> impl Iterator<Item = [u64; 2]> {
-        let rows = bytes.as_chunks::<{ Self::KEY_BYTES }>().0.iter();
-        rows.map(|row| [0, 1].map(|at| u64::from_le_bytes(row.as_chunks().0[at])))
+    /// Decodes [`Self::bytes`] into each key's hash and sequence number.
+    pub(super) fn entries(bytes: &[u8]) -> impl Iterator<Item = [u64; 2]> {
+        let entries = bytes.as_chunks::<{ Self::KEY_BYTES }>().0.iter();
+        entries.map(|entry| [0, 1].map(|at| u64::from_le_bytes(entry.as_chunks().0[at])))
     }
 }
 
-/// What is watched by anybody. A copy is free.
+/// The keys that any client watches. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watches {
-    turn: u64,
-    recent: Turns,
-    /// What was recent before there was too much of it. No key is in both.
-    older: Turns,
-    /// A separate part of an image.
+    seq: u64,
+    recent: Generation,
+    /// The previous generation. No key is in both.
+    older: Generation,
+    /// Stored separately in a snapshot.
     pub patterns: Patterns,
 }
 
 impl Watches {
-    /// Begins a turn, from which on these keys are watched, and returns it.
+    /// Starts watching `keys`, and returns the new sequence number.
     pub fn watch<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>) -> u64 {
-        self.turn += 1;
+        self.seq += 1;
         for key in keys.map(hash) {
-            // Of one that was forgotten nobody knows: whoever watched it before has to think that it changed.
-            let changed = self.older.remove(&key).unwrap_or(self.turn - 1);
+            // An unknown key may have been evicted, so earlier watchers must see it as changed.
+            let changed = self.older.remove(&key).unwrap_or(self.seq - 1);
             self.recent.entry(key).or_insert(changed);
             if self.recent.len() > WATCHED_KEYS {
                 self.older = std::mem::take(&mut self.recent);
             }
         }
-        self.turn
+        self.seq
     }
 
-    /// The keys of a hash change now.
-    pub fn note(&mut self, key: u64) {
+    /// Marks the key with this hash as changed.
+    pub fn touch(&mut self, key: u64) {
         if self.is_empty() {
             return;
         }
         if let Some(changed) = self.recent.get_mut(&key).or_else(|| self.older.get_mut(&key)) {
-            *changed = self.turn;
+            *changed = self.seq;
         }
     }
 
-    /// A database gets or loses the key `name` now, or with `None` all of its keys.
-    pub fn note_database(&mut self, database: u8, name: Option<&[u8]>) {
+    /// Records that the key `name` was added to or removed from a database. `None` stands for all of its keys.
+    pub fn touch_database(&mut self, database: u8, name: Option<&[u8]>) {
         if !self.is_empty() {
-            self.note(hash(&name_of(database)));
+            self.touch(hash(&keyspace_watch_name(database)));
             for listing in self.patterns.matching(database, name.map(|name| database_of(name).1)) {
-                self.note(listing);
+                self.touch(listing);
             }
         }
     }
 
-    /// Tracks the patterns among `names`. Call this after [`Self::watch`], so that an eviction counts as a change in that turn too.
+    /// Tracks the patterns among `names`. Call this after [`Self::watch`], so that the new watch also sees an
+    /// eviction as a change.
     pub fn track_patterns<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>, now_ms: u64) {
         let evicted: Vec<u64> = names.filter_map(|name| self.patterns.track(name, now_ms)).collect();
-        evicted.into_iter().for_each(|listing| self.note(listing));
+        evicted.into_iter().for_each(|listing| self.touch(listing));
     }
 
     pub fn expire_patterns(&mut self, now_ms: u64) {
         while let Some(listing) = self.patterns.evict(now_ms) {
-            self.note(listing);
+            self.touch(listing);
         }
     }
 
-    /// All keys that are there change now.
-    pub fn note_all(&mut self, are_there: impl Fn(u64) -> bool) {
+    /// Marks every watched key for which `exists` holds as changed.
+    pub fn touch_all(&mut self, exists: impl Fn(u64) -> bool) {
         let watched = self.recent.keys().chain(self.older.keys()).copied();
-        let changed: Vec<u64> = watched.filter(|key| are_there(*key)).collect();
-        changed.into_iter().for_each(|key| self.note(key));
+        let changed: Vec<u64> = watched.filter(|key| exists(*key)).collect();
+        changed.into_iter().for_each(|key| self.touch(key));
     }
 
-    /// Whether one of some keys changed since it was watched: [`Watched::bytes`].
+    /// Returns whether any key in an encoded [`Watched`] has changed.
     pub fn have_changed(&self, watched: &[u8]) -> bool {
-        Watched::rows(watched).any(|[key, turn]| {
+        Watched::entries(watched).any(|[key, seq]| {
             let changed = self.recent.get(&key).or_else(|| self.older.get(&key));
-            changed.is_none_or(|changed| *changed >= turn)
+            changed.is_none_or(|changed| *changed >= seq)
         })
     }
 
@@ -141,20 +143,19 @@ impl Watches {
 
     /// Whether nothing was ever watched.
     pub fn is_empty(&self) -> bool {
-        self.turn == 0
+        self.seq == 0
     }
 
-    /// Length of its part of an image.
+    /// Returns the number of bytes that [`Self::write`] writes.
     pub fn image_bytes(&self) -> usize {
         size_of::<u64>() * (3 + 2 * (self.recent.len() + self.older.len()))
     }
 
-    /// Writes its part of an image.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
-        out.write_all(&self.turn.to_le_bytes())?;
-        for turns in [&self.recent, &self.older] {
-            out.write_all(&(turns.len() as u64).to_le_bytes())?;
-            for (key, changed) in turns {
+        out.write_all(&self.seq.to_le_bytes())?;
+        for generation in [&self.recent, &self.older] {
+            out.write_all(&(generation.len() as u64).to_le_bytes())?;
+            for (key, changed) in generation {
                 out.write_all(&key.to_le_bytes())?;
                 out.write_all(&changed.to_le_bytes())?;
             }
@@ -162,24 +163,23 @@ impl Watches {
         Ok(())
     }
 
-    /// Reads what [`Self::write`] wrote.
     pub fn read(image: &mut dyn Read) -> Result<Self, RestoreError> {
         let mut number = || read_number(image);
-        let turn = number()?;
-        let cannot_be = || RestoreError::Unreadable("invalid watched keys".into());
-        let mut maps = [Turns::new(), Turns::new()];
+        let seq = number()?;
+        let invalid = || RestoreError::Unreadable("invalid watched keys".into());
+        let mut maps = [Generation::new(), Generation::new()];
         for at in 0..maps.len() {
             for _ in 0..number()? {
                 let (key, changed) = (number()?, number()?);
                 let is_next = maps[at].get_max().is_none_or(|(last, _)| *last < key);
-                if !is_next || maps[0].contains_key(&key) || changed > turn {
-                    return Err(cannot_be());
+                if !is_next || maps[0].contains_key(&key) || changed > seq {
+                    return Err(invalid());
                 }
                 maps[at].insert(key, changed);
             }
         }
         let [recent, older] = maps;
-        Ok(Self { turn, recent, older, patterns: Patterns::default() })
+        Ok(Self { seq, recent, older, patterns: Patterns::default() })
     }
 }
 
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_watched_long_ago_counts_as_changed() {
+    fn evicted_key_counts_as_changed() {
         let mut watches = Watches::default();
         let first = watch(&mut watches, &[b"first"]);
         let keys: Vec<Vec<u8>> = (0..2 * WATCHED_KEYS).map(|n| n.to_string().into_bytes()).collect();
@@ -206,7 +206,7 @@ mod tests {
         watch(&mut watches, &[b"one more"]);
         assert!(watches.have_changed(&first) && !watches.have_changed(&last));
         let again = watch(&mut watches, &[b"first"]);
-        assert!(watches.have_changed(&first), "also once somebody watches it again");
+        assert!(watches.have_changed(&first), "even after it is watched again");
         assert!(!watches.have_changed(&again));
         assert!(watches.recent.len() + watches.older.len() <= 2 * WATCHED_KEYS + 1, "memory is bounded");
     }

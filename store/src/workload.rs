@@ -1,16 +1,17 @@
-//! Load: N client sessions over one socket in one thread, every answer checked. In a closed loop each session asks
-//! as soon as it was answered; in an open one requests arrive at a fixed rate (`arrivals`).
+//! A load generator that runs many client sessions on one socket and thread, and checks every response.
 //!
-//! The generator shares two CPUs with the replicas that it measures, so it must be cheap: replies are taken
-//! and requests sent in batches, and nothing is allocated per request. It must be right as well: each session
-//! owns its keys, so it knows what every answer has to be ([`model`]).
+//! In a closed loop, each session sends its next request as soon as it has a response. In an open loop,
+//! requests arrive at a fixed rate.
+//!
+//! The generator may share its CPUs with the replicas, so it batches system calls and does not allocate per
+//! request. Each session owns its keys and can therefore predict every response ([`model`]).
 
 mod arrivals;
 pub mod batch_socket;
+mod busy_poll;
 mod control;
 mod keys;
 mod link;
-mod look;
 pub mod model;
 mod seconds;
 mod unanswered;
@@ -24,10 +25,10 @@ use hdrhistogram::Histogram;
 
 use self::arrivals::Arrivals;
 use self::batch_socket::BatchSocket;
+pub use self::busy_poll::BusyPoll;
 pub use self::control::{Control, Phase};
 pub use self::keys::{Keys, Skew};
 use self::link::Link;
-pub use self::look::Look;
 use self::model::Model;
 use self::seconds::Seconds;
 pub use self::unanswered::Unanswered;
@@ -35,37 +36,40 @@ use crate::VALUE_BYTES_MAX;
 use crate::session::{CommandTooLong, Group, Session, Step, random_id};
 use electrode_replica::wire::message::{ClientReply, Packet, ReplyStatus};
 
-/// Slowest answer that the histogram tells apart from slower ones.
+#[doc(hidden)]
+pub use crate::compat::workload::*;
+
+/// The upper bound of the latency histogram.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
-/// Descriptions of errors kept; their number is counted in full.
+/// How many error messages are kept. All errors are counted.
 const ERROR_SAMPLES: usize = 8;
 
-/// What load to make.
+/// The parameters of a workload.
 #[derive(Copy, Clone, Debug)]
 pub struct Load {
-    /// Sessions, each with one request under way.
+    /// The number of sessions, each with one request in flight.
     pub clients: usize,
     /// Size of the values.
     pub payload_bytes: usize,
-    /// Requests that arrive in a second; `None`: a closed loop.
+    /// Requests per second in an open loop, or `None` for a closed loop.
     pub rate: Option<f64>,
-    /// Of a hundred requests so many read; `None`: one in eight, and some delete.
+    /// The percentage of reads. With `None`, one request in eight reads, and a few delete.
     pub reads: Option<u8>,
-    /// Each request is a packet of its own.
+    /// Whether to send each request separately, without GSO or read batches.
     pub apart: bool,
-    /// In an open loop so many arrive at a time.
+    /// The burst size of arrivals in an open loop.
     pub together: usize,
-    /// `None`: four for each session, in turns.
+    /// The key distribution. With `None`, each session cycles through four keys.
     pub keys: Option<Keys>,
 }
 
 impl Load {
-    /// The usual mix of requests, in a closed loop.
+    /// Returns a closed-loop workload with the default mix of requests.
     pub fn closed(clients: usize, payload_bytes: usize) -> Self {
         Self { clients, payload_bytes, rate: None, reads: None, apart: false, together: 1, keys: None }
     }
 
-    /// The same load for so many generators, or for as many as there are sessions.
+    /// Splits the load among `generators`, each of which gets at least one session.
     pub fn parts(self, generators: usize) -> Vec<Self> {
         let part = |index| {
             let clients = self.clients / generators + usize::from(index < self.clients % generators);
@@ -77,30 +81,28 @@ impl Load {
         (0..generators.min(self.clients)).map(part).collect()
     }
 
-    /// Whether a single session asks, and asks again as soon as it was answered.
-    fn is_dialogue(&self) -> bool {
+    fn is_single_closed_loop(&self) -> bool {
         self.clients == 1 && self.rate.is_none()
     }
 }
 
-/// What a run found.
+/// The results of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     /// Requests answered within the measured window.
     pub requests: u64,
     /// Length of that window.
     pub seconds: f64,
-    /// Answers checked in the whole run.
+    /// Responses checked in the whole run.
     pub checked: u64,
-    /// Wrong and missing answers of the whole run.
+    /// Wrong and missing responses in the whole run.
     pub errors: u64,
-    /// The first few of them, described.
+    /// The messages of the first few errors.
     pub error_samples: Vec<String>,
     /// Requests sent again, in the whole run.
     pub retries: u64,
-    /// Nanoseconds from first send to answer, within the window; in an open loop from arrival to answer. Requests that
-    /// had no answer when the window ended count with the time until then: in an open loop all of them, in a closed
-    /// one those that had waited longer than any answer took.
+    /// Latencies within the window in nanoseconds, from the first send or, in an open loop, from the
+    /// scheduled arrival. See [`Unanswered`] for requests that are still in flight when the window ends.
     pub latency: Histogram<u64>,
     /// In an open loop: the 99th percentile of each whole second of the window, in nanoseconds.
     pub p99_by_second: Vec<f64>,
@@ -127,7 +129,7 @@ impl Outcome {
         if self.seconds > 0.0 { self.requests as f64 / self.seconds } else { 0.0 }
     }
 
-    /// What two generators found in the same window. No percentile of single seconds follows from theirs.
+    /// Merges the results of two generators for the same window. Per-second percentiles cannot be merged and are dropped.
     pub fn join(mut self, other: Self) -> Self {
         self.requests += other.requests;
         self.seconds = self.seconds.max(other.seconds);
@@ -141,7 +143,7 @@ impl Outcome {
     }
 }
 
-/// Why a run could not be made.
+/// An error that stops a run.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// Values of this size do not fit.
@@ -152,7 +154,7 @@ pub enum LoadError {
     Socket(#[from] io::Error),
 }
 
-/// A histogram of these latencies in nanoseconds, each with how often it was recorded.
+/// Builds a histogram from pairs of a latency in nanoseconds and its count.
 pub fn latencies(counts: &[(u64, u64)]) -> Histogram<u64> {
     let bounds = (1, LATENCY_MAX.as_nanos() as u64);
     let mut histogram = Histogram::new_with_bounds(bounds.0, bounds.1, 3).expect("constant bounds are valid");
@@ -165,10 +167,10 @@ pub fn payload_bytes_max(group: &Group) -> usize {
     group.part_bytes_max().saturating_sub(model::COMMAND_OVERHEAD_BYTES)
 }
 
-/// Runs `load` until `control` says otherwise. `socket` reaches the group and is used by nobody else.
+/// Runs `load` until `control` ends it. Nothing else may use `socket`.
 pub fn run(socket: UdpSocket, group: &Group, load: Load, control: &Control) -> Result<Outcome, LoadError> {
     if load.rate.is_some() {
-        arrivals::be_punctual()?;
+        arrivals::minimize_timer_slack()?;
     }
     if load.payload_bytes > VALUE_BYTES_MAX {
         return Err(CommandTooLong { bytes: load.payload_bytes, max: VALUE_BYTES_MAX }.into());
@@ -183,7 +185,7 @@ pub fn run(socket: UdpSocket, group: &Group, load: Load, control: &Control) -> R
 struct Client {
     session: Session,
     model: Model,
-    /// When the request under way arrived.
+    /// When the request in flight arrived.
     arrived: Instant,
 }
 
@@ -193,9 +195,9 @@ struct Run<'a> {
     control: &'a Control,
     /// The member that all sessions send to: the socket is connected to it.
     leader: usize,
-    heard_at: Instant,
+    last_reply_at: Instant,
     clients: Vec<Client>,
-    /// None in a closed loop, and none in the end.
+    /// `None` in a closed loop and while draining.
     arrivals: Option<Arrivals>,
     by_id: HashMap<u64, usize, ahash::RandomState>,
     /// Sessions whose packet is to be sent.
@@ -231,9 +233,11 @@ impl<'a> Run<'a> {
             load,
             control,
             leader,
-            heard_at: start,
+            last_reply_at: start,
             clients,
-            arrivals: load.rate.map(|rate| Arrivals::new(start, rate, load.clients).together(load.together)),
+            arrivals: load
+                .rate
+                .map(|rate| Arrivals::new(start, rate, load.clients).with_burst(load.together)),
             by_id,
             outbox: Vec::with_capacity(load.clients),
             fragments: Vec::new(),
@@ -250,7 +254,7 @@ impl<'a> Run<'a> {
         let link = &mut Link::new(socket, self.group, self.leader, &self.load)?;
         let start = Instant::now();
         if self.arrivals.is_none() {
-            (0..self.clients.len()).for_each(|index| self.next(index, start));
+            (0..self.clients.len()).for_each(|index| self.start_request(index, start));
         }
         let scan_interval = self.group.retry() / 16;
         let mut scan_at = start + scan_interval;
@@ -258,20 +262,20 @@ impl<'a> Run<'a> {
             self.send(link)?;
             let received = self.receive(&mut link.socket)?;
             let now = Instant::now();
-            // What has come belongs to the phase in which it came.
+            // Process the replies before a phase change, because they arrived in the old phase.
             for i in 0..received {
                 link.replies(self.group, i, now, |packet| self.on_packet(packet, now));
             }
             if let Some(arrivals) = &mut self.arrivals {
                 arrivals.advance(now);
             }
-            self.follow_phase(now);
+            self.update_phase(now);
             if self.phase == Phase::Abort {
                 return Ok(());
             }
             self.assign(now);
             if received > 0 {
-                self.heard_at = now;
+                self.last_reply_at = now;
                 self.control.count(self.outcome.checked);
                 self.control.add_written_bytes(std::mem::take(&mut self.written_bytes));
             }
@@ -285,7 +289,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Waits for answers, but not beyond the next arrival.
+    /// Waits for responses until the next arrival at the latest.
     fn receive(&self, socket: &mut BatchSocket) -> io::Result<usize> {
         if let Some(arrivals) = &self.arrivals {
             let time = arrivals.next_at().saturating_duration_since(Instant::now());
@@ -293,19 +297,19 @@ impl<'a> Run<'a> {
                 return Ok(0);
             }
         }
-        if self.load.is_dialogue() { socket.look_and_receive() } else { socket.receive() }
+        if self.load.is_single_closed_loop() { socket.receive_busy_polling() } else { socket.receive() }
     }
 
-    /// Lets idle sessions begin what has arrived.
+    /// Assigns arrived requests to idle sessions.
     fn assign(&mut self, now: Instant) {
         while let Some((index, arrived)) = self.arrivals.as_mut().and_then(Arrivals::assign) {
-            self.next(index, now);
+            self.start_request(index, now);
             self.clients[index].arrived = arrived;
         }
     }
 
-    /// Measures from the first moment at which this thread saw the phase to that at which it saw the next.
-    fn follow_phase(&mut self, now: Instant) {
+    /// Applies a phase change. The measured window starts and ends when this thread observes the change.
+    fn update_phase(&mut self, now: Instant) {
         let phase = self.control.phase();
         if phase == self.phase {
             return;
@@ -320,9 +324,9 @@ impl<'a> Run<'a> {
         }
         self.phase = phase;
         if phase == Phase::Drain && self.arrivals.take().is_some() {
-            // As in a closed loop from here on: every key is read once more.
+            // Verify every key in a closed loop.
             let idle = (0..self.clients.len()).filter(|index| !self.clients[*index].session.is_busy());
-            idle.collect::<Vec<_>>().into_iter().for_each(|index| self.next(index, now));
+            idle.collect::<Vec<_>>().into_iter().for_each(|index| self.start_request(index, now));
         }
     }
 
@@ -332,12 +336,12 @@ impl<'a> Run<'a> {
         self.outcome.p99_by_second = self.seconds.take().map(|seconds| seconds.p99).unwrap_or_default();
         let busy = self.clients.iter().filter(|client| client.session.is_busy()).map(|client| client.arrived);
         let waiting = busy.chain(self.arrivals.iter().flat_map(Arrivals::waiting));
-        let which = if self.arrivals.is_some() { Unanswered::All } else { Unanswered::SlowerThanAnswers };
-        which.record(waiting, now, &mut self.outcome.latency);
+        let policy = if self.arrivals.is_some() { Unanswered::All } else { Unanswered::SlowerThanAnswers };
+        policy.record(waiting, now, &mut self.outcome.latency);
     }
 
-    /// Lets a session begin what comes next, if anything does.
-    fn next(&mut self, index: usize, now: Instant) {
+    /// Starts a session's next request, if there is one.
+    fn start_request(&mut self, index: usize, now: Instant) {
         let client = &mut self.clients[index];
         self.command.clear();
         let more = match self.phase {
@@ -368,7 +372,7 @@ impl<'a> Run<'a> {
             Step::Wait(_) => {}
             // The next window of a large command or result is not a retry.
             Step::Send if is_transfer => self.fragments.extend(client.session.packets().map(<[u8]>::to_vec)),
-            Step::Send => self.again(index),
+            Step::Send => self.retry(index),
             Step::Done => {
                 let verdict = client.model.check(client.session.result(packet));
                 self.written_bytes += client.model.written_bytes();
@@ -383,34 +387,33 @@ impl<'a> Run<'a> {
                     if let Packet::Reply(reply) = packet {
                         text = format!("{text} (reply {})", describe(reply));
                     }
-                    self.failed(index, text, now);
+                    self.on_error(index, text, now);
                 } else {
-                    self.answered(index, now);
+                    self.on_idle(index, now);
                 }
             }
-            Step::Failed(error) => self.failed(index, error.to_string(), now),
+            Step::Failed(error) => self.on_error(index, error.to_string(), now),
         }
     }
 
-    /// Sends a request once more, perhaps under another name.
-    fn again(&mut self, index: usize) {
+    /// Resends a request. Its session may have a new ID.
+    fn retry(&mut self, index: usize) {
         self.outcome.retries += 1;
         self.outbox.push(index);
         if self.by_id.get(&self.clients[index].session.id()) != Some(&index) {
-            self.rename(index);
+            self.update_id(index);
         }
     }
 
-    fn rename(&mut self, index: usize) {
-        self.by_id.retain(|_, of| *of != index);
+    fn update_id(&mut self, index: usize) {
+        self.by_id.retain(|_, other| *other != index);
         self.by_id.insert(self.clients[index].session.id(), index);
     }
 
-    /// A session is free again.
-    fn answered(&mut self, index: usize, now: Instant) {
+    fn on_idle(&mut self, index: usize, now: Instant) {
         match &mut self.arrivals {
-            Some(arrivals) => arrivals.is_idle(index),
-            None => self.next(index, now),
+            Some(arrivals) => arrivals.mark_idle(index),
+            None => self.start_request(index, now),
         }
     }
 
@@ -422,46 +425,46 @@ impl<'a> Run<'a> {
         match client.session.on_time(self.group, now) {
             Step::Send => {
                 // One lost packet is no reason to leave a leader that answers the other sessions.
-                if now.saturating_duration_since(self.heard_at) < self.group.retry() * 2 {
+                if now.saturating_duration_since(self.last_reply_at) < self.group.retry() * 2 {
                     client.session.set_target(self.leader);
                 }
-                self.again(index);
+                self.retry(index);
             }
-            Step::Failed(error) => self.failed(index, error.to_string(), now),
+            Step::Failed(error) => self.on_error(index, error.to_string(), now),
             Step::Wait(_) | Step::Done => {}
         }
     }
 
-    /// Counts an error. The session goes on, but not in the end: there would be no end of it.
-    fn failed(&mut self, index: usize, error: String, now: Instant) {
+    /// Counts an error. The session continues unless the run is draining, which might otherwise never end.
+    fn on_error(&mut self, index: usize, error: String, now: Instant) {
         self.outcome.errors += 1;
         if self.outcome.error_samples.len() < ERROR_SAMPLES {
             self.outcome.error_samples.push(error);
         }
         self.renew(index);
         if self.phase != Phase::Drain {
-            self.answered(index, now);
+            self.on_idle(index, now);
         }
     }
 
-    /// A session of which it is not known what its keys hold goes on with other keys.
+    /// Gives a session a new ID and new keys, because the state of its old keys is unknown.
     fn renew(&mut self, index: usize) {
         let client = &mut self.clients[index];
         client.session.renew();
         client.model = self.control.model(client.session.id(), &self.load);
-        self.rename(index);
+        self.update_id(index);
     }
 
-    /// What another replica says does not get here any more: its requests go to the leader at once.
-    fn follow(&mut self, leader: usize) {
-        let (now, mut leaves) = (Instant::now(), vec![false; self.clients.len()]);
-        self.outbox.iter().for_each(|index| leaves[*index] = true);
-        for (index, leaves) in leaves.into_iter().enumerate() {
+    /// Resends pending requests to the new leader at once, because the connected socket no longer receives the old one's replies.
+    fn switch_leader(&mut self, leader: usize) {
+        let (now, mut is_queued) = (Instant::now(), vec![false; self.clients.len()]);
+        self.outbox.iter().for_each(|index| is_queued[*index] = true);
+        for (index, is_queued) in is_queued.into_iter().enumerate() {
             let session = &mut self.clients[index].session;
-            if leaves || !session.ask_now(self.group, leader, now) {
+            if is_queued || !session.redirect(self.group, leader, now) {
                 session.set_target(leader);
             } else {
-                self.again(index);
+                self.retry(index);
             }
         }
     }
@@ -474,16 +477,16 @@ impl<'a> Run<'a> {
         if self.outbox.is_empty() {
             return Ok(());
         }
-        // The last session to be sent elsewhere decides; the others learn of it here.
+        // All sessions follow the one that was redirected last.
         let moved =
             self.outbox.iter().rev().map(|&i| self.clients[i].session.target()).find(|&t| t != self.leader);
         if let Some(leader) = moved {
             self.leader = leader;
             link.socket.connect(self.group.members()[leader])?;
-            self.follow(leader);
+            self.switch_leader(leader);
         }
         let clients = &self.clients;
-        // Packets of one length leave as one.
+        // GSO can batch only packets of equal length.
         self.outbox.sort_by_key(|&index| std::cmp::Reverse(clients[index].session.bytes()));
         link.send(
             self.group,

@@ -1,10 +1,10 @@
-//! `scripts/bench --memcached`: linearizable GETs of a group beside those of one memcached ([`bench::memcached`]).
+//! `scripts/bench --memcached`: compares a group's linearizable GETs with those of one memcached ([`bench::memcached`]).
 
 use std::error::Error;
 use std::process::ExitCode;
 
 use bench::memcached;
-use bench::peers::{Shape, System};
+use bench::peers::{RunParams, System};
 use clap::Parser;
 use paxos_demo::bench::progress::Progress;
 use paxos_demo::bench::run;
@@ -40,16 +40,16 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
     let mut progress = Progress::new(args.clients.len() * usize::from(args.repeat));
     let mut rows = Vec::new();
     for &clients in &args.clients {
-        let (shape, mut pairs) = (
-            Shape { clients: clients.into(), reads: Some(100), seconds: 1.0, ..Shape::default() },
+        let (params, mut pairs) = (
+            RunParams { clients: clients.into(), reads: Some(100), seconds: 1.0, ..RunParams::default() },
             Vec::new(),
         );
         for repeat in 0..usize::from(args.repeat) {
             progress.begin(&format!("clients: {clients}"));
-            let mut spec = System::Ebpf.run_spec(&shape, repeat, program.clone());
+            let mut spec = System::Ebpf.run_spec(&params, repeat, program.clone());
             spec.setting.apart = args.apart;
-            let theirs = || memcached::gets_per_second(&shape, args.apart, &stop);
-            // Nobody is always first on a machine that has just rested.
+            let theirs = || memcached::gets_per_second(&params, args.apart, &stop);
+            // Alternate the order, so that neither system always runs first.
             let before = (repeat % 2 == 0).then(theirs).transpose()?;
             let ours = run::measure(&spec, &stop, &mut progress)?;
             if let Some(problem) = ours.problems.first() {
@@ -59,11 +59,21 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
             progress.end(&format!("{} and {} GETs/s", grouped(ours), grouped(theirs)));
             pairs.push([ours, theirs, ours / theirs]);
         }
-        let at = |column: usize, q| {
+        let column_quantile = |column: usize, q| {
             quantile(&pairs.iter().map(|pair| pair[column]).collect::<Vec<_>>(), q).unwrap_or(0.0)
         };
-        let ratio = format!("x{:.2} ({:.2}-{:.2})", at(2, 0.5), at(2, 0.25), at(2, 0.75));
-        rows.push(vec![clients.to_string(), grouped(at(0, 0.5)), grouped(at(1, 0.5)), ratio]);
+        let ratio = format!(
+            "x{:.2} ({:.2}-{:.2})",
+            column_quantile(2, 0.5),
+            column_quantile(2, 0.25),
+            column_quantile(2, 0.75)
+        );
+        rows.push(vec![
+            clients.to_string(),
+            grouped(column_quantile(0, 0.5)),
+            grouped(column_quantile(1, 0.5)),
+            ratio,
+        ]);
     }
     progress.finish();
     println!("{}", table(["clients", "Electrode, GETs/s", "memcached", "ratio"], 0, rows));

@@ -1,9 +1,9 @@
-//! `scripts/bench --peers`: our group beside other systems ([`bench::peers`]).
+//! `scripts/bench --peers`: compares Electrode with other systems ([`bench::peers`]).
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use bench::peers::{self, PeerRun, PeersReport, Shape, System, ratio, table};
+use bench::peers::{self, PeerRun, PeersReport, RunParams, System, ratio, table};
 use bench::versus;
 use clap::Parser;
 use paxos_demo::bench::disk::RawDisk;
@@ -91,12 +91,14 @@ fn compare(args: &Args) -> Result<u8, Error> {
     let stop = Stop::on_signals()?;
     let mut notes: Vec<String> = Vec::new();
     let mut systems = args.systems.clone();
-    systems.retain(|system| match unsupported(*system, args).or_else(|| obstacle(*system)) {
-        Some(reason) => {
-            notes.push(format!("{} is skipped: {reason}", system.as_str()));
-            false
+    systems.retain(|system| {
+        match unsupported_reason(*system, args).or_else(|| unavailable_reason(*system)) {
+            Some(reason) => {
+                notes.push(format!("{} is skipped: {reason}", system.as_str()));
+                false
+            }
+            None => true,
         }
-        None => true,
     });
     notes.extend(systems.iter().filter_map(|system| peers::note(*system)).map(str::to_owned));
     notes.extend(jumbo(args.mtu).map(|mtu| format!("The MTU between the members is {mtu}.")));
@@ -117,7 +119,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
     let mut checked = 0;
     for repeat in 0..usize::from(args.repeat) {
         for clients in &args.clients {
-            let shape = Shape {
+            let params = RunParams {
                 replicas: args.replicas.into(),
                 clients: (*clients).into(),
                 payload_bytes: args.payload_bytes as usize,
@@ -126,11 +128,11 @@ fn compare(args: &Args) -> Result<u8, Error> {
                 batch: args.batch,
                 mtu: args.mtu,
             };
-            for system in versus::turned(&systems, repeat) {
+            for system in versus::rotated(&systems, repeat) {
                 let title = format!("{}, clients: {clients}", system.as_str());
                 progress.begin(&title);
                 let problems = if matches!(system, System::Etcd | System::Openraft) {
-                    let (run, outcome, bytes) = measure_server(system, &shape, args, repeat, &stop)
+                    let (run, outcome, bytes) = measure_server(system, &params, args, repeat, &stop)
                         .map_err(|error| format!("{}: {error}", system.as_str()))?;
                     traffic.push((title, bytes));
                     progress.end(&format!("{:.0} requests/s", run.throughput_rps));
@@ -138,7 +140,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
                     runs.push(run);
                     outcome.problems
                 } else {
-                    let mut spec = system.run_spec(&shape, repeat, program(system)?);
+                    let mut spec = system.run_spec(&params, repeat, program(system)?);
                     spec.setting.durability = args.durability;
                     let (measured, bytes) = run::measure_on(&spec, &args.links, &stop, &mut progress)?;
                     traffic.push((title, bytes));
@@ -172,8 +174,8 @@ fn compare(args: &Args) -> Result<u8, Error> {
     Ok(report.publish(&traffic::summary(&traffic), args.json.as_deref(), errors, checked)?)
 }
 
-/// Why a system cannot run with these options.
-fn unsupported(system: System, args: &Args) -> Option<String> {
+/// Returns the reason if `system` does not support these options.
+fn unsupported_reason(system: System, args: &Args) -> Option<String> {
     let is_omnipaxos = system.program() == System::Omnipaxos.program();
     let is_raft_rs = matches!(system, System::RaftEbpf | System::RaftUdp | System::RaftTcp);
     if is_omnipaxos && args.durability != Durability::Memory {
@@ -183,7 +185,7 @@ fn unsupported(system: System, args: &Args) -> Option<String> {
         .then(|| format!("its harness needs values of at most {HARNESS_VALUE_BYTES_MAX} bytes"))
 }
 
-/// A program that was built beside this one.
+/// Returns the path of the system's binary, in the directory of this one.
 fn program(system: System) -> Result<PathBuf, Error> {
     let path = std::env::current_exe()?.with_file_name(system.program());
     if path.exists() {
@@ -192,11 +194,11 @@ fn program(system: System) -> Result<PathBuf, Error> {
     Err(format!("{} is missing: scripts/bench --peers builds it", path.display()).into())
 }
 
-/// Why a system cannot be measured here.
-fn obstacle(system: System) -> Option<String> {
+/// Returns the reason if `system` is not built or not installed.
+fn unavailable_reason(system: System) -> Option<String> {
     let is_built = match system {
         #[cfg(feature = "etcd")]
-        System::Etcd => return peers::etcd::obstacle(),
+        System::Etcd => return peers::etcd::unavailable_reason(),
         System::Openraft => cfg!(feature = "openraft"),
         _ => system != System::Etcd,
     };
@@ -209,7 +211,7 @@ fn obstacle(system: System) -> Option<String> {
 )]
 fn measure_server(
     system: System,
-    shape: &Shape,
+    params: &RunParams,
     args: &Args,
     repeat: usize,
     stop: &Stop,
@@ -218,17 +220,17 @@ fn measure_server(
     match system {
         #[cfg(feature = "etcd")]
         System::Etcd => {
-            Ok(peers::server::measure(&peers::etcd::Etcd { on_disk }, shape, &args.links, repeat, stop)?)
+            Ok(peers::server::measure(&peers::etcd::Etcd { on_disk }, params, &args.links, repeat, stop)?)
         }
         #[cfg(feature = "openraft")]
         System::Openraft => {
             let server = peers::openraft::Openraft {
                 program: program(system)?,
                 on_disk,
-                payload_bytes: shape.payload_bytes,
+                payload_bytes: params.payload_bytes,
             };
-            Ok(peers::server::measure(&server, shape, &args.links, repeat, stop)?)
+            Ok(peers::server::measure(&server, params, &args.links, repeat, stop)?)
         }
-        _ => unreachable!("it has an obstacle"),
+        _ => unreachable!("unavailable systems are skipped"),
     }
 }

@@ -54,15 +54,15 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
         for &(workload, clients) in &settings {
             for &system in &systems {
                 progress.begin(&format!("{}, {}, clients: {clients}", name(workload), name(system)));
-                let (members, each) = (args.members.into(), args.transactions.div_ceil(clients as u64));
+                let (members, per_client) = (args.members.into(), args.transactions.div_ceil(clients as u64));
                 let spec = Spec {
                     system,
                     workload,
                     members,
                     clients,
                     owners: args.owners,
-                    each,
-                    checks: true,
+                    per_client,
+                    validate: true,
                     repeat,
                 };
                 let run = measure(&spec, &stop)?;
@@ -73,7 +73,7 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
                 runs.push(run);
             }
         }
-        // Nobody is always first on a machine that has just rested.
+        // Rotate the order, so that no system always runs first.
         systems.rotate_left(1);
     }
     progress.finish();
@@ -94,25 +94,26 @@ fn name(value: impl ValueEnum) -> String {
 }
 
 fn row(runs: &[Run], workload: Workload, clients: usize) -> [String; 7] {
-    let of = |system| {
+    let runs_of = |system| {
         runs.iter().filter(move |Run { spec, .. }| {
             (spec.system, spec.workload, spec.clients) == (system, workload, clients)
         })
     };
-    let middle =
-        |value: fn(&Run) -> f64| median(&of(System::Kernel).map(value).collect::<Vec<_>>()).unwrap_or(0.0);
-    let by = |system| {
-        let pairs = Pairs::of(of(System::Kernel), of(system));
+    let kernel_median = |value: fn(&Run) -> f64| {
+        median(&runs_of(System::Kernel).map(value).collect::<Vec<_>>()).unwrap_or(0.0)
+    };
+    let ratio_to = |system| {
+        let pairs = Pairs::of(runs_of(System::Kernel), runs_of(system));
         let [low, high] = pairs.quartiles(|run| run.per_second).unwrap_or_default();
         format!("x{:.2} ({low:.2}-{high:.2})", pairs.median(|run| run.per_second).unwrap_or_default())
     };
     [
         name(workload),
         clients.to_string(),
-        grouped(middle(|run| run.per_second)),
-        format!("{:.3}", middle(|run| run.aborts as f64 / run.transactions as f64)),
-        format!("{:.2}", middle(|run| run.by_kernel as f64 / run.transactions as f64)),
-        by(System::Process),
-        by(System::Udp),
+        grouped(kernel_median(|run| run.per_second)),
+        format!("{:.3}", kernel_median(|run| run.aborts as f64 / run.transactions as f64)),
+        format!("{:.2}", kernel_median(|run| run.kernel_reads as f64 / run.transactions as f64)),
+        ratio_to(System::Process),
+        ratio_to(System::Udp),
     ]
 }

@@ -1,11 +1,11 @@
-//! `scripts/bench --visits`: writes of a service whose members live in one process ([`bench::visits`]).
+//! `scripts/bench --visits`: measures writes to a service whose members all run in one process ([`bench::visits`]).
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use bench::versus;
 use bench::visits::report::{Report, Run};
-use bench::visits::{self, Place, Spec, System};
+use bench::visits::{self, Spec, System, WriteTarget};
 use clap::Parser;
 use paxos_demo::bench::progress::Progress;
 use paxos_demo::bench::table::{grouped, short};
@@ -25,7 +25,7 @@ struct Args {
     writers: Vec<u16>,
     /// The node to which writers submit commands.
     #[arg(long, value_enum, default_value = "leader")]
-    at: Place,
+    at: WriteTarget,
     /// Measurement duration per run, in seconds.
     #[arg(long, default_value_t = 2.0, value_parser = seconds)]
     seconds: f64,
@@ -40,7 +40,7 @@ struct Args {
     json: Option<PathBuf>,
 }
 
-/// Answers are kept until the end of a run, to be checked.
+/// Bounds memory use: all responses are kept for the check at the end of a run.
 const SECONDS_MAX: f64 = 60.0;
 
 fn seconds(text: &str) -> Result<f64, String> {
@@ -61,7 +61,7 @@ fn compare(args: &Args) -> Result<u8, Box<dyn std::error::Error>> {
     let stop = Stop::on_signals()?;
     let mut notes: Vec<String> = Vec::new();
     let mut systems = args.systems.clone();
-    systems.retain(|system| match system.obstacle(args.at) {
+    systems.retain(|system| match system.unavailable_reason(args.at) {
         Some(reason) => {
             notes.push(format!("{} is skipped: {reason}", system.as_str()));
             false
@@ -71,18 +71,18 @@ fn compare(args: &Args) -> Result<u8, Box<dyn std::error::Error>> {
     notes.extend(systems.iter().filter_map(|system| system.note()).map(str::to_owned));
 
     let mut progress = Progress::new(systems.len() * args.writers.len() * usize::from(args.repeat));
-    let (mut runs, mut answers): (Vec<Run>, u64) = (Vec::new(), 0);
+    let (mut runs, mut responses): (Vec<Run>, u64) = (Vec::new(), 0);
     for repeat in 0..usize::from(args.repeat) {
         for writers in &args.writers {
-            for system in versus::turned(&systems, repeat) {
+            for system in versus::rotated(&systems, repeat) {
                 progress.begin(&format!("{}, writers: {writers}", system.as_str()));
                 let (members, writers) = (args.members.into(), (*writers).into());
                 let spec = Spec { system, members, writers, at: args.at, seconds: args.seconds, repeat };
                 let measured = visits::measure(&spec, &stop)?;
                 progress.end(&one_line(&measured.run));
-                let problems = &measured.ledger.problems;
+                let problems = &measured.history.problems;
                 problems.iter().for_each(|problem| progress.note(&format!("    wrong: {problem}")));
-                answers += measured.ledger.len();
+                responses += measured.history.len();
                 runs.push(measured.run);
             }
         }
@@ -97,7 +97,7 @@ fn compare(args: &Args) -> Result<u8, Box<dyn std::error::Error>> {
     };
     let report = Report::new(host, notes, runs);
     let errors = report.runs.iter().map(|run| run.errors).sum();
-    Ok(report.publish(&report.table(), args.json.as_deref(), errors, answers)?)
+    Ok(report.publish(&report.table(), args.json.as_deref(), errors, responses)?)
 }
 
 fn one_line(run: &Run) -> String {

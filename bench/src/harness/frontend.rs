@@ -30,7 +30,7 @@ pub struct Progress {
     pub commit: u64,
 }
 
-/// A read takes no entry. It waits for the first one that was proposed after it arrived.
+/// A pending read. It adds no log entry, and waits for the first one proposed after it arrived.
 struct Read {
     index: u64,
     to: SocketAddr,
@@ -41,14 +41,14 @@ struct Read {
 #[derive(Default)]
 struct Replies {
     bytes: Vec<u8>,
-    each: Vec<(SocketAddr, Range<usize>)>,
+    ranges: Vec<(SocketAddr, Range<usize>)>,
 }
 
 impl Replies {
     fn push(&mut self, to: SocketAddr, write: impl FnOnce(&mut Vec<u8>)) {
         let start = self.bytes.len();
         write(&mut self.bytes);
-        self.each.push((to, start..self.bytes.len()));
+        self.ranges.push((to, start..self.bytes.len()));
     }
 }
 
@@ -199,8 +199,8 @@ impl Frontend {
     }
 
     pub fn send_replies(&mut self, mut send: impl FnMut(SocketAddr, &[u8]) -> Result<()>) -> Result<()> {
-        let Replies { bytes, each } = &mut self.replies;
-        each.drain(..).try_for_each(|(to, reply)| send(to, &bytes[reply]))?;
+        let Replies { bytes, ranges } = &mut self.replies;
+        ranges.drain(..).try_for_each(|(to, reply)| send(to, &bytes[reply]))?;
         bytes.clear();
         Ok(())
     }

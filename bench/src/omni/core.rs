@@ -1,12 +1,12 @@
-//! One member: the library, its transport and the store. The caller provides the clock.
+//! One member: OmniPaxos, its transport and the store. The caller provides the clock.
 
 use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use electrode::Patience;
+use electrode::WakePolicy;
 use electrode::config::{Backend, EndpointConfig};
-use electrode::courtesy::Courtesy;
+use electrode::cpu_yield::CpuYield;
 use electrode::transport::{Config, Durability, Incoming, Transport};
 use electrode::types::ReplicaSet;
 use omnipaxos::messages::Message;
@@ -19,13 +19,14 @@ use super::fast::{FastPath, Paxos};
 use super::{CODEC, Op};
 use crate::harness::{Frontend, Progress, Result, member_of, send_in_order};
 
-/// Room that a message takes beside its entries: names, ballot, numbers and the length of the list.
+/// Size of a message without its entries: node IDs, ballot, indexes and the list's length.
 const MESSAGE_OVERHEAD_BYTES: usize = 80;
-/// The log is trimmed whenever it has grown by so many entries.
+/// The log is trimmed whenever it has grown by this many entries.
 const TRIM_ENTRIES: usize = 1024;
 /// Entries that a follower applies between two readings of the clock.
 const STEP_ENTRIES: u64 = 16;
-/// A follower that had more entries in one turn is falling behind, and keeps its CPU in the next: its kernel's log must not fill.
+/// A follower that applies more entries in one iteration is lagging. It does not yield in the next, so that
+/// the kernel log does not fill.
 const BEHIND_ENTRIES: u64 = 2048;
 /// Datagrams that the kernel logs for a follower before it is woken.
 const BATCH_DATAGRAMS: u64 = 64;
@@ -35,11 +36,11 @@ pub struct Core {
     transport: Transport,
     frontend: Frontend,
     fast: Option<FastPath>,
-    /// A follower's turn at what the kernel has logged, if it has time to spare.
-    turn: Option<Courtesy>,
+    /// Yields the CPU periodically. Set only on a follower that is not lagging.
+    cpu_yield: Option<CpuYield>,
     proposals: Vec<Op>,
     incoming: Vec<Message<Op>>,
-    /// The library's messages. Those that nobody waits for stay here until another one goes to the same member.
+    /// Unsent messages. Non-urgent ones stay here until another message goes to the same member.
     outgoing: Vec<Message<Op>>,
     /// Length of the log at which it is trimmed next.
     trim_at: usize,
@@ -50,11 +51,11 @@ impl Core {
         let (me, nodes) = (endpoint.me, (1..=endpoint.members.len() as u64).collect());
         let server = ServerConfig {
             pid: u64::from(me.0) + 1,
-            // As long as our replica's `leader_timeout_ms`.
+            // Matches Electrode's `leader_timeout_ms`.
             election_tick_timeout: 3,
             resend_message_tick_timeout: 1,
             buffer_size: 1024,
-            // Clients ask member 0 first.
+            // Clients contact member 0 first.
             leader_priority: u32::from(me.0 == 0),
             ..ServerConfig::default()
         };
@@ -65,13 +66,13 @@ impl Core {
         config.durability = Durability::Memory;
         let transport = Transport::open(config)?;
         let frontend = Frontend::new(me, transport.endpoint().payload_bytes_max());
-        let (turn, proposals, incoming, outgoing) = Default::default();
+        let (cpu_yield, proposals, incoming, outgoing) = Default::default();
         Ok(Self {
             paxos,
             transport,
             frontend,
             fast,
-            turn,
+            cpu_yield,
             proposals,
             incoming,
             outgoing,
@@ -95,7 +96,7 @@ impl Core {
         Ok(events)
     }
 
-    /// The library's clock.
+    /// Advances the library's clock.
     pub fn tick(&mut self) -> Result<()> {
         match &mut self.fast {
             Some(fast) => fast.tick(&mut self.paxos, &mut self.transport)?,
@@ -105,18 +106,18 @@ impl Core {
     }
 
     /// Proposes the requests, handles the messages and applies what is decided.
-    pub fn settle(&mut self) -> Result<()> {
+    pub fn step(&mut self) -> Result<()> {
         let applied_before = self.frontend.applied();
         self.propose();
         if let Some(fast) = &mut self.fast {
-            let after_each = &mut || self.turn.iter_mut().for_each(Courtesy::after_step);
+            let after_each = &mut || self.cpu_yield.iter_mut().for_each(CpuYield::after_step);
             fast.append_records(&mut self.paxos, &mut self.transport, after_each)?;
             fast.update_role(&mut self.paxos, &mut self.transport)?;
             fast.count_acks(&mut self.paxos, &mut self.transport);
         }
         for message in std::mem::take(&mut self.incoming) {
-            if let Some(trimmed) = trims(&message) {
-                // Applied before it goes.
+            if let Some(trimmed) = trim_index(&message) {
+                // Entries must be applied before they are trimmed.
                 self.apply();
                 if self.paxos.get_decided_idx() < trimmed {
                     self.incoming.push(message);
@@ -132,24 +133,27 @@ impl Core {
         self.trim();
         self.take_outgoing();
         let is_behind = self.frontend.applied() - applied_before > BEHIND_ENTRIES;
-        self.turn = (self.transport.following().is_some() && !is_behind).then(Courtesy::default);
+        self.cpu_yield = (self.transport.following().is_some() && !is_behind).then(CpuYield::default);
         Ok(())
     }
 
-    /// Over sockets, the library's messages are taken before they outgrow a datagram.
+    /// Appends the pending proposals. Over sockets, it collects the library's messages before they outgrow a datagram.
     fn propose(&mut self) {
         if self.proposals.is_empty() && self.frontend.needs_entry(self.paxos.get_accepted_idx() as u64) {
             self.proposals.push(Op::no_op());
         }
-        let (room, mut bytes) = (self.transport.endpoint().payload_bytes_max() - MESSAGE_OVERHEAD_BYTES, 0);
+        let (capacity, mut bytes) =
+            (self.transport.endpoint().payload_bytes_max() - MESSAGE_OVERHEAD_BYTES, 0);
         for op in std::mem::take(&mut self.proposals) {
             let size = op.command.len() + Op::OVERHEAD_BYTES;
-            if self.fast.is_none() && bytes + size > room {
+            if self.fast.is_none() && bytes + size > capacity {
                 self.take_outgoing();
                 bytes = 0;
             }
             bytes += size;
-            self.paxos.append(op).unwrap_or_else(|error| panic!("nobody reconfigures the group: {error:?}"));
+            self.paxos
+                .append(op)
+                .unwrap_or_else(|error| panic!("the group is never reconfigured: {error:?}"));
         }
     }
 
@@ -162,12 +166,12 @@ impl Core {
         self.outgoing.extend(new);
     }
 
-    /// Trims the log to what somebody may still need, a little at a time: all nodes drop it at once.
+    /// Trims the log in small steps, because all nodes stall at the same time while they free the entries.
     fn trim(&mut self) {
         let length = self.paxos.get_accepted_idx();
         if length >= self.trim_at && self.frontend.is_leader() {
             self.trim_at = length + TRIM_ENTRIES;
-            // Refused while somebody has less than is decided: then the next time.
+            // This fails while a member lacks decided entries. The next trim makes up for it.
             let _ = self.paxos.trim(None);
         }
     }
@@ -183,7 +187,7 @@ impl Core {
         });
         for entry in paxos.read_decided_suffix(frontend.applied() as usize).unwrap_or_default() {
             if frontend.applied().is_multiple_of(STEP_ENTRIES) {
-                self.turn.iter_mut().for_each(Courtesy::after_step);
+                self.cpu_yield.iter_mut().for_each(CpuYield::after_step);
             }
             let LogEntry::Decided(op) = entry else {
                 unreachable!("neither trimmed before it was applied nor a stop sign: {entry:?}")
@@ -192,7 +196,7 @@ impl Core {
         }
     }
 
-    /// Sends messages and replies. With `all`, it also sends what nobody waits for. Returns whether any of that remains.
+    /// Sends replies and urgent messages, or all messages if `all` is set. Returns whether any remain unsent.
     pub fn send(&mut self, all: bool) -> Result<bool> {
         let receiver = |message: &Message<Op>| member_of(message.get_receiver()).expect("IDs are positions");
         let urgent: ReplicaSet =
@@ -213,18 +217,18 @@ impl Core {
     }
 
     pub fn wait(&mut self, timeout: Duration) -> Result<()> {
-        Ok(self.transport.wait(timeout, Patience::Batch(BATCH_DATAGRAMS))?)
+        Ok(self.transport.wait(timeout, WakePolicy::Batch(BATCH_DATAGRAMS))?)
     }
 }
 
-/// Nobody waits for a decided index, or to trim the log.
+/// Returns whether the message is off the critical path of requests.
 fn can_wait(message: &Message<Op>) -> bool {
     let Message::SequencePaxos(message) = message else { return false };
     matches!(message.msg, PaxosMsg::Decide(_) | PaxosMsg::Compaction(_))
 }
 
-/// To which entry the log is to be trimmed.
-fn trims(message: &Message<Op>) -> Option<usize> {
+/// Returns the index in a `Trim` message.
+fn trim_index(message: &Message<Op>) -> Option<usize> {
     match message {
         Message::SequencePaxos(PaxosMessage { msg: PaxosMsg::Compaction(Compaction::Trim(to)), .. }) => {
             Some(*to)

@@ -37,14 +37,14 @@ impl FastPath {
         Self { peers, matched: Default::default(), sequence: SequenceNumber::default() }
     }
 
-    /// Gives the library a message of another node.
+    /// Passes a peer's message to the library.
     pub fn step(&mut self, message: Message<Op>, paxos: &mut Paxos, transport: &mut Transport) -> Result<()> {
         match &message {
             Message::SequencePaxos(PaxosMessage { msg: PaxosMsg::Prepare(_), .. }) => {
                 self.freeze(paxos, transport)?
             }
             Message::SequencePaxos(PaxosMessage { msg: PaxosMsg::AcceptSync(sync), .. })
-                if !accepts(paxos) =>
+                if !is_accepting(paxos) =>
             {
                 self.sequence = sync.seq_num;
             }
@@ -54,7 +54,7 @@ impl FastPath {
         self.update_role(paxos, transport)
     }
 
-    /// Advances the library's clock, by which a follower may make itself a leader.
+    /// Advances the library's clock, which may start an election.
     pub fn tick(&mut self, paxos: &mut Paxos, transport: &mut Transport) -> Result<()> {
         self.freeze(paxos, transport)?;
         for peer in self.peers.iter() {
@@ -141,7 +141,7 @@ impl FastPath {
         paxos.handle_incoming(Message::SequencePaxos(PaxosMessage { from, to, msg }));
     }
 
-    /// Leader: tells the library what the followers hold [1].
+    /// Leader: reports the followers' match indexes to the library [1].
     pub fn count_acks(&mut self, paxos: &mut Paxos, transport: &mut Transport) {
         for peer in self.peers.iter() {
             if let PeerState::Joined { matched } = transport.peer_state(peer)
@@ -169,7 +169,7 @@ impl FastPath {
         let Some((_, sent)) = transport.leading().filter(|(_, sent)| *sent < length as u64) else { return };
         let op = |entry| match entry {
             LogEntry::Undecided(op) | LogEntry::Decided(op) => op,
-            other => unreachable!("it was appended a moment ago: {other:?}"),
+            other => unreachable!("a new entry cannot be compacted: {other:?}"),
         };
         let entries: Vec<Op> =
             paxos.read_entries(sent as usize..length).into_iter().flatten().map(op).collect();
@@ -180,13 +180,13 @@ impl FastPath {
     }
 }
 
-/// Whether the library takes entries, as a leader or from one.
-fn accepts(paxos: &Paxos) -> bool {
+/// Returns whether the library is in the accept phase, as leader or follower.
+fn is_accepting(paxos: &Paxos) -> bool {
     matches!(paxos.get_current_leader(), Some((_, true)))
 }
 
-/// The ballot in which it does, as a number. Later ballots are greater, and each belongs to one node.
+/// Returns the ballot as a view while in the accept phase. The encoding preserves the order and uniqueness of ballots.
 fn accepting_view(paxos: &Paxos) -> Option<View> {
     let Ballot { n, priority, pid, .. } = paxos.get_promise();
-    accepts(paxos).then(|| View(u64::from(n) << 16 | u64::from(priority.min(255)) << 8 | pid))
+    is_accepting(paxos).then(|| View(u64::from(n) << 16 | u64::from(priority.min(255)) << 8 | pid))
 }

@@ -1,4 +1,4 @@
-//! The node: one thread that takes what arrived, gives it to the library, and sends what comes of it.
+//! The node's single-threaded event loop.
 
 use std::time::{Duration, Instant};
 
@@ -7,12 +7,12 @@ use electrode::config::{Backend, UdpSend};
 use super::core::Core;
 use crate::harness::{Process, Result};
 
-/// Datagrams taken at once.
+/// Maximum datagrams received per iteration.
 const POLL_BUDGET: usize = 256;
-/// The library's clock. Nothing but elections and resends waits for it.
+/// The library's tick interval. Only elections and retransmissions depend on it.
 const TICK: Duration = Duration::from_millis(100);
 
-/// Runs a node until its process is told to stop.
+/// Runs a node until SIGTERM or SIGINT.
 pub fn run(process: Process) -> Result<()> {
     let mut core = Core::open(process.endpoint.clone(), &process.dir)?;
     let commit_delay = Duration::from_millis(process.cluster.timeouts.commit_notice_delay_ms);
@@ -30,7 +30,7 @@ pub fn run(process: Process) -> Result<()> {
             tick_at = now + TICK;
             core.tick()?;
         }
-        core.settle()?;
+        core.step()?;
         let has_more = core.send(send_all_at.take_if(|at| now >= *at).is_some())?;
         send_all_at = has_more.then(|| send_all_at.unwrap_or(now + commit_delay));
         core.wait(send_all_at.unwrap_or(tick_at).min(tick_at).saturating_duration_since(Instant::now()))?;

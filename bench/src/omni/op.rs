@@ -1,25 +1,25 @@
-//! What is in the log.
+//! The log entry type.
 
 use bytes::Bytes;
 use omnipaxos::storage::{Entry, NoSnapshot};
 use serde::{Deserialize, Serialize};
 
-/// One entry: a client's request. Copies share the command, for the library makes one for each follower.
+/// A log entry with one client request. Clones share the command, because the library clones it for each follower.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Op {
-    /// Session; 0 if this does nothing.
+    /// The client ID, or 0 for a no-op.
     pub client: u64,
-    /// Number within the session.
+    /// The request number within the session.
     pub request: u64,
-    /// What to execute.
+    /// The encoded command.
     pub command: Bytes,
 }
 
 impl Op {
-    /// Bytes that an entry takes in a message at most, besides its command: two numbers and a length.
+    /// Maximum encoded size of an entry without its command: two integers and a length.
     pub const OVERHEAD_BYTES: usize = 9 + 9 + 3;
 
-    /// An entry that does nothing.
+    /// Returns a no-op entry.
     pub const fn no_op() -> Self {
         Self { client: 0, request: 0, command: Bytes::new() }
     }

@@ -1,8 +1,8 @@
-//! etcd as Debian packs it (package `etcd-server`), in the same namespaces, under the same requests.
+//! Runs Debian's etcd (package `etcd-server`) in the same namespaces and under the same load as Electrode.
 //!
-//! It does other work than our replica, and more of it: gRPC over TCP with its clients and HTTP between its members,
-//! versions of every key, and a log with fsync. The log is on a private tmpfs, or with durability `disk` on the same disk
-//! as ours. The client asks the leader, as ours does; its reads are linearizable, which is etcd's default.
+//! etcd does more work: gRPC to clients, HTTP between members, versioned keys and a log with fsync. The log
+//! is on a private tmpfs, or on Electrode's disk with durability `disk`. Clients connect to the leader, and
+//! reads are linearizable.
 
 mod rpc;
 
@@ -15,32 +15,31 @@ use paxos_demo::stop::Stop;
 
 pub use super::server::ServerError as EtcdError;
 use super::server::{self, ClientError, Server};
-use super::{Checked, PeerRun, Shape, System};
+use super::{Checked, PeerRun, RunParams, System};
 
-/// The server's program.
 const PROGRAM: &str = "etcd";
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
-/// Mounts a tmpfs where only this process sees it, and becomes the server. `/dev/shm` is there on any Linux, and what
-/// lies in it elsewhere is not touched: the mount is in a mount namespace of its own, and goes with the process.
+/// A shell script that mounts a tmpfs and executes the server. `/dev/shm` exists on any Linux. The mount is
+/// in a private namespace, so it affects no other process and disappears with the server.
 const ON_TMPFS: &str = "mount -t tmpfs tmpfs /dev/shm && exec \"$@\"";
 
-/// Why etcd cannot be measured here.
-pub fn obstacle() -> Option<String> {
+/// Returns the reason if etcd cannot run on this host.
+pub fn unavailable_reason() -> Option<String> {
     let path = std::env::var_os("PATH")?;
     let installed = std::env::split_paths(&path).any(|directory| directory.join(PROGRAM).is_file());
     (!installed).then(|| "it is not installed (Debian's package etcd-server)".to_owned())
 }
 
-/// The first line of `etcd --version`.
+/// Returns the first line of `etcd --version`.
 pub fn version() -> Option<String> {
     let output = Command::new(PROGRAM).arg("--version").output().ok()?;
     String::from_utf8_lossy(&output.stdout).lines().next().map(str::to_owned)
 }
 
 /// Calls [`server::measure`] with a log on tmpfs and plain links.
-pub fn measure(shape: &Shape, repeat: usize, stop: &Stop) -> Result<(PeerRun, Checked), EtcdError> {
-    server::measure(&Etcd { on_disk: false }, shape, &LinkArgs::default(), repeat, stop)
+pub fn measure(params: &RunParams, repeat: usize, stop: &Stop) -> Result<(PeerRun, Checked), EtcdError> {
+    server::measure(&Etcd { on_disk: false }, params, &LinkArgs::default(), repeat, stop)
         .map(|(run, checked, _)| (run, checked))
 }
 
@@ -72,7 +71,7 @@ impl Server for Etcd {
         command.arg(format!("--initial-advertise-peer-urls={}", url(hosts[id], PEER_PORT)));
         command.arg(format!("--initial-cluster={}", cluster.join(",")));
         command.args(["--initial-cluster-state=new", "--logger=zap", "--log-level=warn"]);
-        // What the caller's environment says of another etcd is not for this one.
+        // The caller's `ETCD_*` variables must not affect this server.
         command.env_clear().envs(std::env::vars_os().filter(|(name, _)| name == "PATH"));
         command
     }

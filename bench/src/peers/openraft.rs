@@ -15,7 +15,7 @@ use super::System;
 use super::server::{ClientError, Server};
 
 const CLIENT_PORT: u16 = 7001;
-/// The log between two snapshots. As much again is retained for lagging followers.
+/// Log bytes between two snapshots. The same amount is retained for lagging followers.
 const SNAPSHOT_INTERVAL_BYTES: usize = 64 << 20;
 /// The approximate memory of a log entry without its value.
 const ENTRY_OVERHEAD_BYTES: usize = 256;

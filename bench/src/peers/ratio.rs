@@ -1,4 +1,4 @@
-//! Ratios of eBPF to each other system, from pairs of runs that were neighbours.
+//! Ratios of eBPF to each other system, computed from pairs of runs in the same repeat.
 
 use paxos_demo::report::{Pairs, Repeat};
 use serde::Serialize;
@@ -13,7 +13,7 @@ pub(super) const METRICS: Metrics<PeerRun> = [
     |run| run.cpu_us_per_request,
 ];
 
-/// eBPF over another system, with so many clients.
+/// The ratios of eBPF to one other system at one client count.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Ratio {
     /// The other system.
@@ -25,8 +25,8 @@ pub struct Ratio {
     pub ratios: Ratios,
 }
 
-/// Of all systems and numbers of clients, in the order of first appearance. A run without a single answer has no
-/// ratio: its pair is left out, and `pairs` shows it.
+/// Returns the ratios for all systems and client counts, in order of first appearance. A pair is omitted if
+/// one of its runs completed no request.
 pub fn ratios(runs: &[PeerRun]) -> Vec<Ratio> {
     let mut groups: Vec<(System, usize)> = Vec::new();
     for run in runs {
@@ -38,8 +38,8 @@ pub fn ratios(runs: &[PeerRun]) -> Vec<Ratio> {
 }
 
 fn ratio(runs: &[PeerRun], to: System, clients: usize) -> Option<Ratio> {
-    let of = |system| runs.iter().filter(move |run| run.system == system && run.clients == clients);
-    let pairs = Pairs::of(of(System::Ebpf), of(to));
+    let runs_of = |system| runs.iter().filter(move |run| run.system == system && run.clients == clients);
+    let pairs = Pairs::of(runs_of(System::Ebpf), runs_of(to));
     Some(Ratio { to, clients, ratios: Ratios::of(&pairs, METRICS)? })
 }
 
@@ -82,7 +82,7 @@ pub(super) mod tests {
 
     /// A machine that is twice as slow in one repeat changes no ratio: both sides of a pair are slow.
     #[test]
-    fn pairs_are_of_one_repeat_and_one_number_of_clients() {
+    fn runs_are_paired_by_repeat_and_client_count() {
         let mut runs = Vec::new();
         for (repeat, speed) in [(0, 1.0), (1, 0.5), (2, 1.0)] {
             for clients in [1, 16] {
@@ -105,7 +105,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_pair_that_lacks_a_side_is_left_out() {
+    fn incomplete_pairs_are_omitted() {
         let runs = [
             run(System::Ebpf, 1, 0, 3000.0),
             run(System::Udp, 1, 0, 1000.0),

@@ -22,12 +22,12 @@ use paxos_demo::workload::{Control, Phase};
 
 use self::load::Outcome;
 use self::members::Members;
-use super::{Checked, PeerRun, Shape, System};
+use super::{Checked, PeerRun, RunParams, System};
 
 /// How long a group may take to elect a leader, or to converge after the load.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often the members are looked after.
-const GLANCE: Duration = Duration::from_millis(100);
+/// How often the harness checks that the members are alive.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why a request failed.
 pub type ClientError = Box<dyn std::error::Error + Send + Sync>;
@@ -64,26 +64,26 @@ pub trait Server {
     }
 }
 
-/// Why a run could not be made.
+/// An error that aborts a run.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// No virtual hosts.
+    /// The virtual hosts could not be set up.
     #[error(transparent)]
     Fabric(#[from] FabricError),
-    /// The system refused something.
+    /// A system call failed.
     #[error("cannot {action}: {source}")]
     System {
-        /// What was tried.
+        /// The failed action.
         action: &'static str,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A member ended.
+    /// A member's process exited.
     #[error("member {id} exited with {status}; its log:\n{log}")]
     Died {
         /// Its index.
         id: usize,
-        /// How it ended.
+        /// Its exit status.
         status: std::process::ExitStatus,
         /// The end of its log.
         log: String,
@@ -91,17 +91,17 @@ pub enum ServerError {
     /// The group has no leader, or does not converge.
     #[error("the group has not settled after {waited_s} s ({reason}); log of member 0:\n{log}")]
     NotReady {
-        /// How long it was waited for.
+        /// The time spent waiting.
         waited_s: u64,
-        /// The last answer.
+        /// The last error.
         reason: String,
-        /// The end of a log.
+        /// The end of member 0's log.
         log: String,
     },
     /// The client cannot talk to the leader.
     #[error("client: {0}")]
     Client(#[from] ClientError),
-    /// The user does not want it any more.
+    /// A signal interrupted the run.
     #[error("interrupted")]
     Interrupted,
 }
@@ -120,35 +120,35 @@ pub(super) fn runtime() -> io::Result<tokio::runtime::Runtime> {
 /// Starts a group, loads it, checks every response, reads all keys back and removes the group.
 pub fn measure<S: Server>(
     server: &S,
-    shape: &Shape,
+    params: &RunParams,
     links: &LinkArgs,
     repeat: usize,
     stop: &Stop,
 ) -> Result<(PeerRun, Checked, Traffic), ServerError> {
-    let fabric = Fabric::new(FabricConfig { hosts: shape.replicas + 1, ..FabricConfig::default() })?;
-    let _links = links.apply(&fabric, shape.replicas)?;
-    let hosts: Vec<IpAddr> = (0..shape.replicas).map(|id| fabric.host(id).addr()).collect();
+    let fabric = Fabric::new(FabricConfig { hosts: params.replicas + 1, ..FabricConfig::default() })?;
+    let _links = links.apply(&fabric, params.replicas)?;
+    let hosts: Vec<IpAddr> = (0..params.replicas).map(|id| fabric.host(id).addr()).collect();
     let mut members = Members::start(server, &fabric, &hosts)?;
-    let client_host = fabric.host(shape.replicas).netns();
+    let client_host = fabric.host(params.replicas).netns();
     let leader = retry(&mut members, || client_host.run(|| runtime()?.block_on(S::leader(&hosts))), stop)?;
 
     let sent_before = traffic::between_replicas(&fabric)?;
     let control = Arc::new(Control::default());
     let (window, outcome) = std::thread::scope(|scope| {
         let generator =
-            scope.spawn(|| client_host.run(|| load::run::<S>(leader, shape, Arc::clone(&control))));
-        let window = watch(&mut members, &control, Duration::from_secs_f64(shape.seconds), stop);
+            scope.spawn(|| client_host.run(|| load::run::<S>(leader, params, Arc::clone(&control))));
+        let window = measure_window(&mut members, &control, Duration::from_secs_f64(params.seconds), stop);
         control.enter(if window.is_ok() { Phase::Drain } else { Phase::Abort });
         let outcome = generator.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         let window = window?;
         Ok::<_, ServerError>((window, outcome??))
     })?;
     retry(&mut members, || client_host.run(|| runtime()?.block_on(S::compare_states(&hosts))), stop)?;
-    let (run, checked) = report(S::SYSTEM, shape, repeat, &window, &outcome);
+    let (run, checked) = report(S::SYSTEM, params, repeat, &window, &outcome);
     let traffic = Traffic::new(
-        run.throughput_rps * shape.payload_bytes as f64,
+        run.throughput_rps * params.payload_bytes as f64,
         Some(traffic::between_replicas(&fabric)?.saturating_sub(sent_before)),
-        control.written_bytes() * (shape.replicas as u64 - 1),
+        control.written_bytes() * (params.replicas as u64 - 1),
     );
     Ok((run, checked, traffic))
 }
@@ -156,13 +156,13 @@ pub fn measure<S: Server>(
 /// Repeats a request until it succeeds.
 fn retry<T>(
     members: &mut Members,
-    ask: impl Fn() -> Result<Result<T, ClientError>, FabricError>,
+    request: impl Fn() -> Result<Result<T, ClientError>, FabricError>,
     stop: &Stop,
 ) -> Result<T, ServerError> {
     let start = Instant::now();
     loop {
         members.check_alive()?;
-        let reason = match ask()? {
+        let reason = match request()? {
             Ok(response) => return Ok(response),
             Err(error) => error.to_string(),
         };
@@ -170,20 +170,20 @@ fn retry<T>(
             let waited_s = start.elapsed().as_secs();
             return Err(ServerError::NotReady { waited_s, reason, log: members.log_tail(0) });
         }
-        if stop.sleep(GLANCE) {
+        if stop.sleep(POLL_INTERVAL) {
             return Err(ServerError::Interrupted);
         }
     }
 }
 
-/// What the measured window took of the machine.
+/// The completed requests and the machine's CPU time in the measured window.
 struct Window {
     requests: u64,
     busy: Duration,
 }
 
-/// Warm-up, then the measured window between two readings: as with our replica.
-fn watch(
+/// Waits through the warm-up and the measured window, and samples the counters at both ends of the window.
+fn measure_window(
     members: &mut Members,
     control: &Control,
     length: Duration,
@@ -195,7 +195,7 @@ fn watch(
             && !left.is_zero()
         {
             members.check_alive()?;
-            if stop.sleep(left.min(GLANCE)) {
+            if stop.sleep(left.min(POLL_INTERVAL)) {
                 return Err(ServerError::Interrupted);
             }
         }
@@ -215,7 +215,7 @@ fn watch(
 
 fn report(
     system: System,
-    shape: &Shape,
+    params: &RunParams,
     repeat: usize,
     window: &Window,
     outcome: &Outcome,
@@ -223,9 +223,9 @@ fn report(
     let rate = if outcome.seconds > 0.0 { outcome.requests as f64 / outcome.seconds } else { 0.0 };
     let run = PeerRun {
         system,
-        replicas: shape.replicas,
-        clients: shape.clients,
-        payload_bytes: shape.payload_bytes,
+        replicas: params.replicas,
+        clients: params.clients,
+        payload_bytes: params.payload_bytes,
         batch: Batch(Batching::Auto),
         repeat,
         seconds: round(outcome.seconds, 3),

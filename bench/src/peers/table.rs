@@ -1,4 +1,4 @@
-//! The comparison as a table for people.
+//! Formats the comparison as a table.
 
 use comfy_table::Table;
 use paxos_demo::bench::table::table;
@@ -7,7 +7,7 @@ use super::ratio::METRICS;
 use super::{PeerRun, PeersReport, System};
 use crate::versus::{RATIO_COLUMNS, cells};
 
-/// One row for each number of clients and system: medians over the repeats, and eBPF over each.
+/// Builds one row per client count and system, with the medians over the repeats and the ratios of eBPF to that system.
 pub fn comparison(report: &PeersReport) -> Table {
     let header = ["clients", "system", "batch", "requests/s", "p50 us", "p99 us", "CPU us/req"];
     let mut groups: Vec<_> = report.runs.iter().map(|run| (run.clients, run.system)).collect();
@@ -30,7 +30,7 @@ mod tests {
     use paxos_demo::report::Host;
 
     #[test]
-    fn each_system_has_a_row_with_what_ebpf_is_beside_it() {
+    fn table_has_row_and_ratio_per_system() {
         let runs = vec![
             run(System::Etcd, 16, 0, 2_000.0),
             run(System::Ebpf, 16, 0, 50_000.0),

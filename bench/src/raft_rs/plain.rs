@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use electrode::config::EndpointConfig;
 use electrode::transport::{Config, Incoming, Transport};
-use electrode::{Endpoint, Patience};
+use electrode::{Endpoint, WakePolicy};
 use protobuf::Message as _;
 use raft::RawNode;
 use raft::eraftpb::Message;
@@ -53,7 +53,8 @@ impl Plain {
         timeout: Duration,
         on_client: &mut dyn FnMut(SocketAddr, &[u8]),
     ) -> electrode_raft::Result<()> {
-        self.transport.wait(if self.raw.has_ready() { Duration::ZERO } else { timeout }, Patience::Eager)?;
+        self.transport
+            .wait(if self.raw.has_ready() { Duration::ZERO } else { timeout }, WakePolicy::Eager)?;
         self.transport.poll(on_client)?;
         let mut step =
             |bytes| drop(Message::parse_from_carllerche_bytes(&bytes).map(|message| self.raw.step(message)));

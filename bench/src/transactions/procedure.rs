@@ -1,34 +1,34 @@
-//! A transaction as a function of the rows that it reads, and how a client runs one.
+//! Transaction procedures and their optimistic execution by a client.
 
 use std::collections::BTreeMap;
 
 use electrode_replica::Client;
 
-use super::rows::{Answer, Commit, Key, Query, Row, Rows, Versions};
+use super::rows::{Commit, Key, Query, Response, Row, Rows, Versions};
 
-/// What a transaction does, and the number that it returns. It is run again whenever it lacks a row, until it has all.
-pub type Procedure = Box<dyn Fn(&mut Draft) -> Result<i64, Lacks> + Send>;
+/// The body of a transaction. When it needs a row that has not been read, the client fetches the row and runs it again.
+pub type Procedure = Box<dyn Fn(&mut Transaction) -> Result<i64, UnreadRow> + Send>;
 
 /// A row that has not been read yet.
 #[derive(Copy, Clone, Debug)]
-pub struct Lacks(Key);
+pub struct UnreadRow(Key);
 
-/// What a transaction has read, and wants to write.
+/// The read and write sets of one attempt.
 #[derive(Debug, Default)]
-pub struct Draft {
+pub struct Transaction {
     read: BTreeMap<Key, Row>,
-    /// What it leaves in rows.
+    /// The write set. `None` deletes a row.
     pub(super) written: BTreeMap<Key, Option<i64>>,
 }
 
-impl Draft {
-    /// What a row holds.
-    pub fn get(&self, key: Key) -> Result<Option<i64>, Lacks> {
-        self.written.get(&key).or(self.read.get(&key).map(|row| &row.value)).copied().ok_or(Lacks(key))
+impl Transaction {
+    /// Returns a row's value, including this transaction's writes.
+    pub fn get(&self, key: Key) -> Result<Option<i64>, UnreadRow> {
+        self.written.get(&key).or(self.read.get(&key).map(|row| &row.value)).copied().ok_or(UnreadRow(key))
     }
 
-    /// The same, 0 for nothing.
-    pub fn number(&self, key: Key) -> Result<i64, Lacks> {
+    /// Returns a row's value, or 0 if it is absent.
+    pub fn get_or_zero(&self, key: Key) -> Result<i64, UnreadRow> {
         Ok(self.get(key)?.unwrap_or(0))
     }
 
@@ -38,79 +38,85 @@ impl Draft {
     }
 
     /// Adds to a row, and returns the sum.
-    pub fn add(&mut self, key: Key, amount: i64) -> Result<i64, Lacks> {
-        let sum = self.number(key)? + amount;
+    pub fn add(&mut self, key: Key, amount: i64) -> Result<i64, UnreadRow> {
+        let sum = self.get_or_zero(key)? + amount;
         self.set(key, Some(sum));
         Ok(sum)
     }
 
-    /// Runs a procedure on rows that are at hand.
-    pub(super) fn of(procedure: &Procedure, row: impl Fn(Key) -> Row) -> (Self, i64) {
-        let mut draft = Self::default();
+    /// Runs a procedure on locally available rows.
+    pub(super) fn run_locally(procedure: &Procedure, row: impl Fn(Key) -> Row) -> (Self, i64) {
+        let mut txn = Self::default();
         loop {
-            match draft.run(procedure) {
-                Ok(result) => return (draft, result),
-                Err(Lacks(key)) => draft.read.insert(key, row(key)),
+            match txn.run(procedure) {
+                Ok(result) => return (txn, result),
+                Err(UnreadRow(key)) => txn.read.insert(key, row(key)),
             };
         }
     }
 
-    fn run(&mut self, procedure: &Procedure) -> Result<i64, Lacks> {
+    fn run(&mut self, procedure: &Procedure) -> Result<i64, UnreadRow> {
         self.written.clear();
         procedure(self)
     }
 }
 
-/// A transaction that counts.
-pub struct Done {
-    /// What it was.
+/// A committed transaction.
+pub struct Committed {
+    /// The transaction's body.
     pub procedure: Procedure,
-    /// What it returned.
+    /// Its return value.
     pub result: i64,
-    /// Its place among all: after so many commits, or as the last of them if it wrote.
+    /// Its position in the serial order: the number of commits up to and including its own, if it wrote.
     pub commits: u64,
-    /// Whether it did.
+    /// Whether it wrote any row.
     pub wrote: bool,
-    /// Attempts before, of which something that they read had changed.
+    /// Earlier attempts that failed validation.
     pub aborts: u64,
 }
 
-/// Has a transaction done, however many attempts that takes. `checks`: it names the versions that it relies on, as it has to.
-pub async fn transact(client: &Client<Rows>, procedure: Procedure, checks: bool) -> Result<Done, String> {
-    let (mut draft, mut aborts) = (Draft::default(), 0);
+/// Retries a transaction until it commits. Without `validate`, the read set is not checked.
+pub async fn transact(
+    client: &Client<Rows>,
+    procedure: Procedure,
+    validate: bool,
+) -> Result<Committed, String> {
+    let (mut txn, mut aborts) = (Transaction::default(), 0);
     loop {
-        let result = match draft.run(&procedure) {
+        let result = match txn.run(&procedure) {
             Ok(result) => result,
-            Err(Lacks(key)) => {
-                draft.read.insert(key, read(client, key).await?);
+            Err(UnreadRow(key)) => {
+                txn.read.insert(key, read(client, key).await?);
                 continue;
             }
         };
-        let Draft { read, written } = std::mem::take(&mut draft);
-        let relies_on: Versions =
-            read.iter().filter(|_| checks).map(|(key, row)| (*key, row.version)).collect();
+        let Transaction { read, written } = std::mem::take(&mut txn);
+        let read_set: Versions =
+            read.iter().filter(|_| validate).map(|(key, row)| (*key, row.version)).collect();
         let wrote = !written.is_empty();
-        let answer = if wrote {
-            let commit = Commit { relies_on, writes: written.into_iter().collect() };
+        let response = if wrote {
+            let commit = Commit { read_set, writes: written.into_iter().collect() };
             client.write(commit).await.map_err(|error| error.to_string())?
         } else if read.len() > 1 {
-            client.read(Query::Check(relies_on)).await.map_err(|error| error.to_string())?
+            client.read(Query::Check(read_set)).await.map_err(|error| error.to_string())?
         } else {
-            // One row is of one moment.
-            Answer::Holds(read.values().next().map_or(0, |row| row.version))
+            // A single read is atomic and needs no validation.
+            Response::Committed(read.values().next().map_or(0, |row| row.version))
         };
-        match answer {
-            Answer::Holds(commits) => return Ok(Done { procedure, result, commits, wrote, aborts }),
-            Answer::Aborted => aborts += 1,
-            Answer::Row(_) => return Err("expected a commit result, got a row".to_owned()),
+        match response {
+            Response::Committed(commits) => {
+                return Ok(Committed { procedure, result, commits, wrote, aborts });
+            }
+            Response::Aborted => aborts += 1,
+            Response::Row(_) => return Err("expected a commit result, got a row".to_owned()),
         }
     }
 }
 
-/// One row as it is now.
+/// Reads one row linearizably.
 pub async fn read(client: &Client<Rows>, key: Key) -> Result<Row, String> {
     match client.read(Query::Row(key)).await {
-        Ok(Answer::Row(row)) => Ok(row),
+        Ok(Response::Row(row)) => Ok(row),
         Ok(other) => Err(format!("expected a row, got {other:?}")),
         Err(error) => Err(error.to_string()),
     }

@@ -1,57 +1,59 @@
-//! A replicated table with optimistic transactions: all that a service needs for them.
+//! A replicated table with optimistic transactions.
 //!
-//! A read returns a row with its version, and the leader's kernel may give that answer again. A commit names the versions that it relies
-//! on, and takes one round.
+//! A read returns a row with its version, and the kernel read cache may serve it. A commit carries the
+//! versions of its read set and takes one round.
 
 use std::collections::BTreeMap;
 
-use electrode_replica::{App, At, Changes, Ground};
+use electrode_replica::{App, At, CacheKey, Invalidations};
 use serde::{Deserialize, Serialize};
 
-/// Names a row.
+/// A row's key.
 pub type Key = u64;
 /// Rows that were read, each with its version.
 pub type Versions = Vec<(Key, u64)>;
 
-/// A number, or none.
+/// A versioned value.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row {
-    /// The commit that wrote it last; 0: none did.
+    /// The number of the last commit that wrote the row, or 0.
     pub version: u64,
-    /// What it holds.
+    /// The value, or `None` if the row is absent.
     pub value: Option<i64>,
 }
 
-/// Writes that happen together, unless a row that was read has changed.
+/// Writes that are applied atomically, unless a row in the read set has changed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Commit {
-    /// What was read.
-    pub relies_on: Versions,
-    /// What is written.
+    /// The read set.
+    #[serde(rename = "relies_on")]
+    pub read_set: Versions,
+    /// The write set. `None` deletes a row.
     pub writes: Vec<(Key, Option<i64>)>,
 }
 
-/// What is asked.
+/// A read-only request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Query {
-    /// One row.
+    /// Reads one row.
     Row(Key),
-    /// Whether these are still current: the end of a transaction that only reads.
+    /// Validates the read set of a read-only transaction.
     Check(Versions),
 }
 
-/// What is answered.
+/// The response to a commit or query.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum Response {
     /// The row.
     Row(Row),
-    /// The transaction counts; so many commits there are with it.
-    Holds(u64),
-    /// Something that it read has changed.
+    /// Validation succeeded. Holds the number of commits so far, including this one.
+    #[serde(rename = "Holds")]
+    Committed(u64),
+    /// A row in the read set has changed.
     Aborted,
 }
 
-/// The table. A row that is deleted keeps its version, or nobody would notice that it came and went.
+/// The table. A deleted row keeps its version, so that validation detects an insert followed by a delete.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Rows {
     rows: BTreeMap<Key, Row>,
@@ -71,32 +73,32 @@ impl Rows {
 impl App for Rows {
     type Command = Commit;
     type Query = Query;
-    type Answer = Answer;
+    type Answer = Response;
 
-    fn apply(&mut self, commit: Commit, _: At) -> Answer {
-        if !self.are_current(&commit.relies_on) {
-            return Answer::Aborted;
+    fn apply(&mut self, commit: Commit, _: At) -> Response {
+        if !self.are_current(&commit.read_set) {
+            return Response::Aborted;
         }
         self.commits += 1;
         let version = self.commits;
         self.rows.extend(commit.writes.into_iter().map(|(key, value)| (key, Row { version, value })));
-        Answer::Holds(version)
+        Response::Committed(version)
     }
 
-    fn read(&self, query: Query) -> Answer {
+    fn read(&self, query: Query) -> Response {
         match query {
-            Query::Row(key) => Answer::Row(self.row(key)),
-            Query::Check(versions) if self.are_current(&versions) => Answer::Holds(self.commits),
-            Query::Check(_) => Answer::Aborted,
+            Query::Row(key) => Response::Row(self.row(key)),
+            Query::Check(versions) if self.are_current(&versions) => Response::Committed(self.commits),
+            Query::Check(_) => Response::Aborted,
         }
     }
 
-    fn ground(&self, query: &Query) -> Option<Ground> {
+    fn ground(&self, query: &Query) -> Option<CacheKey> {
         let Query::Row(key) = query else { return None };
-        Some(Ground::new(&key.to_le_bytes()))
+        Some(CacheKey::new(&key.to_le_bytes()))
     }
 
-    fn changes(commit: &Commit, changes: &mut Changes) {
+    fn changes(commit: &Commit, changes: &mut Invalidations) {
         commit.writes.iter().for_each(|(key, _)| changes.key(&key.to_le_bytes()));
     }
 }

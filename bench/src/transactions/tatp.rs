@@ -1,4 +1,5 @@
-//! TATP, a register of mobile subscribers, with one number a row: 80 % of the transactions only read, most of them one row.
+//! TATP, a database of mobile subscribers, reduced to one integer per row. 80 % of the transactions are
+//! read-only, and most of those read one row.
 
 use fastrand::Rng;
 
@@ -10,7 +11,7 @@ const KINDS: u64 = 4;
 /// Calls are forwarded from 0, 8 or 16 o'clock.
 const STARTS: u64 = 3;
 
-/// A flag in the lowest bit, the location above it.
+/// The row holds a flag in its lowest bit and the location in the others.
 fn subscriber(id: u64) -> Key {
     id << 8
 }
@@ -19,17 +20,17 @@ fn access(id: u64, kind: u64) -> Key {
     id << 8 | 0x10 | kind
 }
 
-/// Active if it is odd.
+/// The row's lowest bit marks the facility as active.
 fn facility(id: u64, kind: u64) -> Key {
     id << 8 | 0x20 | kind
 }
 
-/// The number to call.
+/// The row holds the destination phone number.
 fn forwarding(id: u64, kind: u64, start: u64) -> Key {
     id << 8 | 0x40 | kind << 2 | start
 }
 
-/// The rows of a subscriber at the start.
+/// Returns a subscriber's initial rows.
 pub(super) fn rows(id: u64, rng: &mut Rng) -> Vec<(Key, i64)> {
     let mut rows = vec![(subscriber(id), rng.i64(0..1 << 32))];
     rows.extend((0..rng.u64(1..=KINDS)).map(|kind| (access(id, kind), rng.i64(0..256))));
@@ -40,17 +41,17 @@ pub(super) fn rows(id: u64, rng: &mut Rng) -> Vec<(Key, i64)> {
     rows
 }
 
-/// The next transaction; it returns -1 where a row is missing, or in the way.
-pub(super) fn draw(subscribers: u64, rng: &mut Rng) -> Procedure {
-    // Some are asked for far more often than others.
+/// The transaction returns -1 if a required row is missing or an inserted row exists.
+pub(super) fn random_transaction(subscribers: u64, rng: &mut Rng) -> Procedure {
+    // The OR skews the distribution of subscribers.
     let id = (rng.u64(0..subscribers.next_power_of_two()) | rng.u64(0..subscribers)) % subscribers;
     let (kind, start, number) = (rng.u64(0..KINDS), rng.u64(0..STARTS), rng.i64(0..1 << 31));
     let (subscriber, facility, forwarded) = (subscriber(id), facility(id, kind), forwarding(id, kind, start));
     match rng.u8(0..100) {
         // GetSubscriberData, GetAccessData, GetNewDestination.
-        0..35 => Box::new(move |rows| rows.number(subscriber)),
+        0..35 => Box::new(move |rows| rows.get_or_zero(subscriber)),
         35..70 => Box::new(move |rows| Ok(rows.get(access(id, kind))?.unwrap_or(-1))),
-        70..80 => Box::new(move |rows| match rows.number(facility)? & 1 {
+        70..80 => Box::new(move |rows| match rows.get_or_zero(facility)? & 1 {
             0 => Ok(-1),
             _ => (0..=start)
                 .try_fold(-1, |found, start| Ok(rows.get(forwarding(id, kind, start))?.unwrap_or(found))),
@@ -59,12 +60,12 @@ pub(super) fn draw(subscribers: u64, rng: &mut Rng) -> Procedure {
         80..82 => Box::new(move |rows| {
             let Some(data) = rows.get(facility)? else { return Ok(-1) };
             rows.set(facility, Some(number << 1 | data & 1));
-            rows.set(subscriber, Some(rows.number(subscriber)? ^ 1));
+            rows.set(subscriber, Some(rows.get_or_zero(subscriber)? ^ 1));
             Ok(data)
         }),
         // UpdateLocation.
         82..96 => Box::new(move |rows| {
-            let before = rows.number(subscriber)?;
+            let before = rows.get_or_zero(subscriber)?;
             rows.set(subscriber, Some(number << 1 | before & 1));
             Ok(before)
         }),

@@ -1,4 +1,4 @@
-//! Writers, the window in which they are measured, and what is checked when they have ended.
+//! The closed-loop writers, the measured window and the final checks.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,24 +12,22 @@ use paxos_demo::workload::{Control, Phase, latencies};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-use super::ledger::{Ledger, PAGES, page};
+use super::history::{History, PAGES, page};
 use super::report::Run;
 use super::{Measured, Service, Spec, VisitsError};
 
-/// How long members that lag may take to have applied everything.
+/// How long lagging members may take to apply all writes.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-const CATCH_UP_GLANCE: Duration = Duration::from_millis(2);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// What one writer found.
 #[derive(Default)]
-struct Written {
-    ledger: Ledger,
-    /// Nanoseconds until the answer, of writes that were answered within the window. A histogram for each writer would fill
-    /// the CPU's caches while it is measured.
+struct WriterResult {
+    history: History,
+    /// Latencies in the measured window, in nanoseconds. A histogram per writer would pollute the CPU caches.
     latencies: Vec<u64>,
 }
 
-/// Writes to a group for a while.
+/// Runs the writers for `spec.seconds` after a warm-up, and checks the results.
 pub(super) fn run<S: Service>(
     runtime: &Runtime,
     service: S,
@@ -43,51 +41,51 @@ pub(super) fn run<S: Service>(
         let (service, control, pages) = (Arc::clone(&service), Arc::clone(&control), Arc::clone(&pages));
         writers.spawn_on(async move { write(&*service, number, &pages, &control).await }, runtime.handle());
     }
-    let window = watch(&control, Duration::from_secs_f64(spec.seconds), stop)?;
+    let window = measure_window(&control, Duration::from_secs_f64(spec.seconds), stop)?;
 
-    let mut ledger = Ledger::default();
+    let mut history = History::default();
     let mut latency = latencies(&[]);
     for writer in runtime.block_on(writers.join_all()) {
-        ledger.join(writer.ledger);
+        history.merge(writer.history);
         writer.latencies.into_iter().for_each(|latency_ns| latency.saturating_record(latency_ns));
     }
-    ledger.check();
-    runtime.block_on(compare(&*service, spec.members, &mut ledger));
-    Ok(Measured { run: report(spec, &window, &latency, ledger.problems.len()), ledger })
+    history.check();
+    runtime.block_on(check_members(&*service, spec.members, &mut history));
+    Ok(Measured { run: report(spec, &window, &latency, history.problems.len()), history })
 }
 
-/// One writer, to its end.
-async fn write(service: &impl Service, number: usize, pages: &[String], control: &Control) -> Written {
-    let mut written = Written::default();
-    // Each begins at another page.
+/// Runs one writer until the load ends.
+async fn write(service: &impl Service, number: usize, pages: &[String], control: &Control) -> WriterResult {
+    let mut result = WriterResult::default();
+    // Each writer starts at a different page.
     for page in (0..PAGES).cycle().skip(number % PAGES) {
         if control.phase() >= Phase::Drain {
             break;
         }
-        let asked = Instant::now();
+        let sent_at = Instant::now();
         match service.write(pages[page].clone()).await {
-            Ok(count) => written.ledger.answered(page, count),
+            Ok(count) => result.history.record(page, count),
             Err(error) => {
-                // Nobody knows whether it counts, so nothing that follows could be checked.
-                written.ledger.problems.push(format!("a write failed: {error}"));
+                // The write may or may not have been applied, so later counts cannot be checked.
+                result.history.problems.push(format!("a write failed: {error}"));
                 break;
             }
         }
         if control.phase() == Phase::Measure {
-            written.latencies.push(asked.elapsed().as_nanos() as u64);
+            result.latencies.push(sent_at.elapsed().as_nanos() as u64);
         }
     }
-    written
+    result
 }
 
-/// What the measured window took.
+/// The duration and CPU time of the measured window.
 struct Window {
     seconds: f64,
     busy: Duration,
 }
 
-/// Warm-up, then the window between two readings.
-fn watch(control: &Control, length: Duration, stop: &Stop) -> Result<Window, VisitsError> {
+/// Waits through the warm-up and the measured window, then stops the writers.
+fn measure_window(control: &Control, length: Duration, stop: &Stop) -> Result<Window, VisitsError> {
     let read = || {
         let cpu = MachineCpu::now()
             .map_err(|source| VisitsError::System { action: "read the machine's CPU time", source })?;
@@ -96,38 +94,37 @@ fn watch(control: &Control, length: Duration, stop: &Stop) -> Result<Window, Vis
     let wait = |length| if stop.sleep(length) { Err(VisitsError::Interrupted) } else { Ok(()) };
     let measure = || {
         wait(WARM_UP)?;
-        let (begin, before) = read()?;
+        let (start, before) = read()?;
         control.enter(Phase::Measure);
         wait(length)?;
         control.enter(Phase::Drain);
         let (end, after) = read()?;
-        Ok(Window { seconds: (end - begin).as_secs_f64(), busy: after.since(before) })
+        Ok(Window { seconds: (end - start).as_secs_f64(), busy: after.since(before) })
     };
     let window = measure();
     control.enter(if window.is_ok() { Phase::Drain } else { Phase::Abort });
     window
 }
 
-/// Every member ends with the sums that the answers have.
-async fn compare(service: &impl Service, members: usize, ledger: &mut Ledger) {
-    let until = Instant::now() + CATCH_UP_TIMEOUT;
+/// Waits until every member's counts match the responses.
+async fn check_members(service: &impl Service, members: usize, history: &mut History) {
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     for member in 0..members {
         for number in 0..PAGES {
-            let expected = ledger.visits(number);
+            let expected = history.visits(number);
             loop {
                 let count = service.count(member, &page(number)).await;
                 if count == Ok(expected) {
                     break;
                 }
-                // Another number of visits stays wrong, too, but a lagging member may have a smaller one for a while.
-                if Instant::now() > until {
+                if Instant::now() > deadline {
                     let name = page(number);
-                    ledger
+                    history
                         .problems
                         .push(format!("member {member} counts {count:?} visits of {name}, not {expected}"));
                     break;
                 }
-                tokio::time::sleep(CATCH_UP_GLANCE).await;
+                tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
             }
         }
     }

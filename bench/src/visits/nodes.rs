@@ -1,25 +1,25 @@
-//! Our own nodes: each on a virtual host, all in this process.
+//! The service on Electrode, with all nodes in this process and each on a virtual host.
 
 use electrode::config::{Backend, UdpSend};
 use electrode::fabric::{Fabric, FabricConfig};
 use electrode_replica::{Group, Node};
 use tokio::runtime::Runtime;
 
-use super::{Place, Service, Spec, System, Visits, VisitsError};
+use super::{Service, Spec, System, Visits, VisitsError, WriteTarget};
 
 const PORT: u16 = 7000;
 
 pub(super) struct Nodes {
     nodes: Vec<Node<Visits>>,
-    /// At which the writers are.
-    at: usize,
-    /// Let go of last.
+    /// The index of the node that receives the writes.
+    target: usize,
+    /// Dropped after the nodes.
     _fabric: Fabric,
 }
 
 impl Service for Nodes {
     async fn write(&self, page: String) -> Result<u64, String> {
-        self.nodes[self.at].write(page).await.map_err(|error| error.to_string())
+        self.nodes[self.target].write(page).await.map_err(|error| error.to_string())
     }
 
     async fn count(&self, member: usize, page: &str) -> Result<u64, String> {
@@ -27,7 +27,7 @@ impl Service for Nodes {
     }
 }
 
-/// Starts them, and returns once one leads.
+/// Starts the nodes and waits for a leader.
 pub(super) fn start(spec: &Spec, runtime: &Runtime) -> Result<Nodes, VisitsError> {
     let fabric = Fabric::new(FabricConfig { hosts: spec.members, ..FabricConfig::default() })?
         .with_multicast_routes()?;
@@ -39,14 +39,14 @@ pub(super) fn start(spec: &Spec, runtime: &Runtime) -> Result<Nodes, VisitsError
         let node = host.netns().run(|| builder.start())?;
         nodes.push(node.map_err(|source| VisitsError::Open { id, source })?);
     }
-    let mut started = Nodes { nodes, at: 0, _fabric: fabric };
-    // It is answered by whoever leads, and visits no page that is counted.
+    let mut started = Nodes { nodes, target: 0, _fabric: fabric };
+    // This write completes once there is a leader. Its page is not one of the checked ones.
     let served = runtime.block_on(started.write("/".into()));
     let leader = served.and_then(|_| started.nodes[0].status().leader.ok_or_else(|| "no leader".into()));
     let leader = leader.map_err(|reason| VisitsError::NotReady { system: spec.system, reason })?;
-    started.at = match spec.at {
-        Place::Leader => leader.into(),
-        Place::Follower => (usize::from(leader) + 1) % spec.members,
+    started.target = match spec.at {
+        WriteTarget::Leader => leader.into(),
+        WriteTarget::Follower => (usize::from(leader) + 1) % spec.members,
     };
     Ok(started)
 }

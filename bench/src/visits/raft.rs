@@ -41,7 +41,7 @@ impl Service for Rafts {
     }
 
     async fn count(&self, member: usize, page: &str) -> Result<u64, String> {
-        Ok(self.states[member].read(|visits| visits.of(page)))
+        Ok(self.states[member].read(|visits| visits.count(page)))
     }
 }
 

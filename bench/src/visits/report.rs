@@ -1,11 +1,11 @@
-//! `--json`, the ratios in it, and the same as a table for people.
+//! The results and ratios, as JSON and as a table.
 
 use comfy_table::Table;
 use paxos_demo::bench::table::table;
 use paxos_demo::report::{Host, Latency, Pairs, Repeat};
 use serde::Serialize;
 
-use super::{Place, System};
+use super::{System, WriteTarget};
 use crate::versus::{self, Metrics, RATIO_COLUMNS, Ratios, SCHEMA, cells};
 
 const METRICS: Metrics<Run> = [
@@ -18,27 +18,27 @@ const METRICS: Metrics<Run> = [
 /// One run of one system.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Run {
-    /// Which.
+    /// The measured system.
     pub system: System,
     /// Members of the group.
     pub members: usize,
-    /// Tasks that wrote.
+    /// Writer tasks.
     pub writers: usize,
-    /// At whose node they were.
-    pub at: Place,
+    /// The node that received the writes.
+    pub at: WriteTarget,
     /// Number of the repeat, from 0: runs of one repeat were interleaved.
     pub repeat: usize,
     /// Length of the measured window.
     pub seconds: f64,
-    /// Writes answered within it.
+    /// Writes completed in the measured window.
     pub writes: u64,
-    /// Wrong and missing answers, and members whose state differs.
+    /// Wrong or missing responses, and state mismatches.
     pub errors: u64,
-    /// Writes a second.
+    /// Writes per second.
     pub writes_per_second: f64,
-    /// Time from the call to the answer.
+    /// Time from the call to the response.
     pub latency_us: Latency,
-    /// Busy time of the whole machine over the writes.
+    /// CPU time of the whole machine per write.
     pub cpu_us_per_write: f64,
 }
 
@@ -52,30 +52,30 @@ impl Repeat for Run {
     }
 }
 
-/// eBPF over another system, with so many writers: medians over pairs of neighbours.
+/// The ratios of eBPF to one other system at one writer count.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Ratio {
     /// The other system.
     pub to: System,
-    /// Tasks that wrote.
+    /// Writer tasks.
     pub writers: usize,
     /// The ratios.
     #[serde(flatten)]
     pub ratios: Ratios,
 }
 
-/// `--json`.
+/// The report that `--json` writes.
 pub type Report = versus::Report<Run, Ratio>;
 
 impl Report {
-    /// A report of these runs.
+    /// Creates a report and computes its ratios.
     pub fn new(host: Host, notes: Vec<String>, runs: Vec<Run>) -> Self {
         let ratios =
             series(&runs).into_iter().filter_map(|(writers, to)| ratio(&runs, to, writers)).collect();
         Self { schema: SCHEMA, host, notes, runs, ratios }
     }
 
-    /// One row for each number of writers and system: medians over the repeats, and eBPF over each.
+    /// Builds one row per writer count and system, with the medians over the repeats and the ratios of eBPF to that system.
     pub fn table(&self) -> Table {
         let header = ["writers", "system", "writes/s", "p50 us", "p99 us", "CPU us/write"];
         let header = header.into_iter().chain(RATIO_COLUMNS);
@@ -90,7 +90,7 @@ impl Report {
     }
 }
 
-/// What was run, in the order of a table.
+/// Returns the distinct writer counts and systems, in table order.
 fn series(runs: &[Run]) -> Vec<(usize, System)> {
     let mut series: Vec<_> = runs.iter().map(|run| (run.writers, run.system)).collect();
     series.sort_unstable();
@@ -120,7 +120,7 @@ mod tests {
             system,
             members: 5,
             writers,
-            at: Place::Leader,
+            at: WriteTarget::Leader,
             repeat,
             seconds: 1.0,
             writes: writes_per_second as u64,
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn ebpf_is_beside_each_system_with_as_many_writers() {
+    fn ratios_pair_runs_with_equal_writer_counts() {
         let runs = vec![
             run(System::Openraft, 16, 0, 2_000.0),
             run(System::Ebpf, 16, 0, 50_000.0),

@@ -1,4 +1,4 @@
-//! The systems and workloads that the benchmarks compare give correct results.
+//! Correctness tests for the systems and workloads that the benchmarks compare.
 
 #[path = "../../../paxos-demo/tests/common/privileged.rs"]
 mod privileged;

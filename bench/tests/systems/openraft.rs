@@ -1,7 +1,7 @@
 //! The openraft group of `scripts/bench --peers`. It needs `--features openraft`.
 
 use bench::peers::openraft::Openraft;
-use bench::peers::{Shape, server};
+use bench::peers::{RunParams, server};
 use paxos_demo::cli::LinkArgs;
 use paxos_demo::stop::Stop;
 
@@ -14,9 +14,10 @@ fn values_are_read_back_and_reach_every_member() {
     }
     for (on_disk, payload_bytes) in [(false, 0), (true, 64), (true, 1 << 20)] {
         let group = Openraft { program: env!("CARGO_BIN_EXE_openraft_node").into(), on_disk, payload_bytes };
-        let shape = Shape { replicas: 3, clients: 4, payload_bytes, seconds: 0.2, ..Shape::default() };
+        let params =
+            RunParams { replicas: 3, clients: 4, payload_bytes, seconds: 0.2, ..RunParams::default() };
         let (_, responses, _) =
-            server::measure(&group, &shape, &LinkArgs::default(), 0, &Stop::default()).unwrap();
+            server::measure(&group, &params, &LinkArgs::default(), 0, &Stop::default()).unwrap();
         assert_eq!(responses.problems, Vec::<String>::new(), "{payload_bytes} bytes");
         assert!(responses.checked > 0);
     }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use bench::peers::{Shape, System};
+use bench::peers::{RunParams, System};
 use electrode::fabric::LinkFaults;
 use electrode_testkit::by_tier;
 use paxos_demo::bench::progress::Progress;
@@ -56,13 +56,13 @@ fn signal(cluster: &Cluster, id: usize, signal: Signal) {
 }
 
 #[test]
-fn each_network_answers_correctly_and_converges() {
-    if !privileged("each_network_answers_correctly_and_converges") {
+fn each_network_is_correct() {
+    if !privileged("each_network_is_correct") {
         return;
     }
-    let shape = Shape { replicas: 3, clients: 32, seconds: 0.3, ..Shape::default() };
+    let params = RunParams { replicas: 3, clients: 32, seconds: 0.3, ..RunParams::default() };
     for system in [System::RaftEbpf, System::RaftUdp, System::RaftTcp] {
-        let spec = system.run_spec(&shape, 0, std::path::Path::new(NODE).with_file_name(system.program()));
+        let spec = system.run_spec(&params, 0, std::path::Path::new(NODE).with_file_name(system.program()));
         let measured = run::measure(&spec, &Stop::default(), &mut Progress::new(1)).unwrap();
         assert_eq!((measured.problems, measured.run.errors), (Vec::new(), 0), "{system:?}");
         assert!(measured.checked > 200, "{system:?}: {}", measured.checked);
@@ -71,8 +71,8 @@ fn each_network_answers_correctly_and_converges() {
 
 /// X4: the followers' processes never see the write, and the leader never returns.
 #[test]
-fn a_write_survives_kill_9_between_ack_and_drain() {
-    if !privileged("a_write_survives_kill_9_between_ack_and_drain") {
+fn write_survives_kill_between_ack_and_drain() {
+    if !privileged("write_survives_kill_between_ack_and_drain") {
         return;
     }
     let mut cluster = start(3, BackendChoice::Ebpf, Durability::Process);
@@ -150,7 +150,7 @@ fn stays_linearizable(backend: BackendChoice, durability: Durability) {
     assert!(operations >= operations_min);
     let all = eventually(&mut cluster, |cluster| {
         Some(statuses(cluster)).filter(|all| {
-            all.iter().filter(|one| one.replica.digest == all[0].replica.digest).count() == MEMBERS
+            all.iter().filter(|member| member.replica.digest == all[0].replica.digest).count() == MEMBERS
         })
     });
     let logged_by_kernel =

@@ -1,7 +1,5 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
-/*
- * Sizes that kernel programs and user space must agree on. Each limit stands beside its reason.
- */
+/* Sizes that the kernel programs and user space must agree on. */
 #ifndef ELEC_ABI_LIMITS_H
 #define ELEC_ABI_LIMITS_H
 
@@ -19,32 +17,31 @@
 #define ELEC_VOTE_OP_SHIFT 32
 #define ELEC_VOTE_EPOCH_SHIFT 51
 
-/* Word with a hardware address, in memory order: {valid:16, mac:48}. */
+/* The valid bit of a MAC address word, {valid:16, mac:48}. The address is in memory order. */
 #define ELEC_MAC_VALID (1ull << 48)
 
-/* What one Ethernet MTU of 1500 holds behind IPv4 (20), UDP (8) and the fixed header (80). */
+/* The payload that fits an MTU of 1500 after the IPv4 (20), UDP (8) and fixed (80) headers. */
 #define ELEC_HDR_BYTES 80
 #define ELEC_PAYLOAD_BYTES_MAX 1392
 
 /* The same in a jumbo frame, with an MTU of 9000. */
 #define ELEC_JUMBO_BYTES_MAX 8892
 
-/* Prepares that leave as one packet, a train: what the loss of one costs, and how long a program runs. */
+/* Prepares per GSO batch. This bounds the cost of a lost packet and the program's run time. */
 #define ELEC_TRAIN_MAX 16
 
 /* Header of a log slot; the payload follows it. */
 #define ELEC_SLOT_HDR_BYTES 64
 
 /*
- * Questions that the kernel answers (abi/wire.h), in words of eight bytes: what stands before the question, the longest
- * question, what stands before its answer, and the longest answer with that: it passes every network, for nobody asks
- * the way there (1280 bytes with headers of IPv6).
+ * Read cache sizes in 8-byte words: a query's header and longest body, a response's header, and the longest
+ * response including its header. The programs do not know the path MTU, so a response fits IPv6's minimum.
  */
 #define ELEC_ASK_WORDS 3
 #define ELEC_QUESTION_WORDS 32
 #define ELEC_TOLD_WORDS 4
 #define ELEC_ANSWER_WORDS ((1280 - 40 - 8 - ELEC_HDR_BYTES) / 8)
-/* The longest row of questions, and of answers. */
+/* The longest read batch, and the longest response to one. */
 #define ELEC_ROW_WORDS (ELEC_PAYLOAD_BYTES_MAX / 8)
 
 #endif

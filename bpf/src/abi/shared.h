@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Memory that kernel programs and user space share: values of mmapped array maps. Every struct is
- * zero-initialised and zero means "refuse" (D1). Words that both sides change are changed by
- * compare-and-swap only; who writes what, and when, stands beside each field.
+ * The values of the mmapped array maps that the kernel programs share with user space. Every struct starts
+ * zeroed, and zeroed state accepts no packet (D1). Words that both sides change are updated atomically.
  */
 #ifndef ELEC_ABI_SHARED_H
 #define ELEC_ABI_SHARED_H
@@ -15,16 +14,16 @@ enum elec_state {
 	ELEC_STATE_LEAD = 2,
 };
 
-/* Constants of one loaded endpoint (.rodata): the verifier prunes what is switched off. */
+/* Load-time constants of one endpoint (.rodata). The verifier prunes the code of disabled features. */
 struct elec_params {
 	__u64 config_hash;
-	__u64 socket_cookie; /* only this socket's packets are carriers: cannot be forged */
+	__u64 socket_cookie; /* identifies broadcast templates; cannot be forged */
 	__u32 group;
 	__u32 slots; /* power of two */
-	__u32 slot_payload_bytes; /* payload room of one slot */
+	__u32 slot_payload_bytes; /* payload capacity of one slot */
 	__u32 window; /* quorum slots, power of two */
 	__u32 incarnation;
-	__u32 ifindex; /* where the endpoint's members are reached */
+	__u32 ifindex; /* the interface that leads to the members */
 	__u16 port_be; /* own UDP port, network order */
 	__u8 self; /* own index */
 	__u8 members;
@@ -35,14 +34,14 @@ struct elec_params {
 	__u8 log_only; /* `disk`: log in the kernel, ack from user space after fsync */
 	__u8 lease_required;
 	__u8 virtual_clock; /* tests: time comes from control.virtual_now_ns */
-	__u8 xdp_generic; /* the XDP program runs on the stack's packets */
+	__u8 xdp_generic; /* XDP runs in generic mode */
 	__u8 authenticated; /* the group has keys (F4) */
 	__u8 pad[3];
-	__u32 answers; /* places for answers, and for callers, a power of two; 0: questions are the process's (L14) */
+	__u32 answers; /* read cache and allowlist size: a power of two, or 0 to disable (L14) */
 	__u32 pad1;
-	__u64 answer_seed; /* of the hashes of questions and callers: nobody else knows it */
+	__u64 answer_seed; /* secret seed for hashing queries and client addresses */
 	__u8 addr[16]; /* own address; IPv4 is mapped (::ffff:a.b.c.d) */
-	__u8 carrier_addr[16]; /* multicast destination of the carrier (L7) */
+	__u8 carrier_addr[16]; /* multicast destination of broadcast templates (L7) */
 };
 
 struct elec_member {
@@ -52,7 +51,7 @@ struct elec_member {
 	__u32 pad1;
 };
 
-/* Changed by user space only while the gate is frozen (F0), but for where members are. */
+/* User space changes the view and leader only while the gate is frozen (F0), and addresses at any time. */
 struct elec_config {
 	__u64 view;
 	__u32 leader;
@@ -61,21 +60,21 @@ struct elec_config {
 };
 
 /*
- * One of the two keys that tags may be made with (F4). User space writes a key while it is invalid and no program
- * can still be reading it: invalidate, wait for a grace period, write, publish.
+ * An authentication key (F4). To replace it, user space invalidates it, waits for a grace period, writes it
+ * and publishes it.
  */
 struct elec_key {
 	__u64 valid;
 	__u64 k0; /* the secret's first eight bytes, little-endian */
 	__u64 k1;
-	__u64 id; /* its number, for those who look: no program reads it */
+	__u64 id; /* read only by user space */
 };
 
 struct elec_keys {
 	struct elec_key key[2]; /* by ELEC_FLAG_KEY_1 */
 };
 
-/* One page of words, one concern a cache line. */
+/* The control page. Words are grouped into cache lines by their writer. */
 struct elec_control {
 	/* line 0: the gate */
 	__u64 gate;
@@ -85,27 +84,27 @@ struct elec_control {
 	__u64 durable; /* tagged {epoch, op}: acked by user space after fsync (F8) */
 	__u64 lease_ns; /* CLOCK_MONOTONIC time until which the gate may be used (F2) */
 	__u64 virtual_now_ns;
-	__u64 own_mac; /* {valid:16, mac:48}, the interface's own: what comes for another is the stack's business */
-	__u64 answer_until_ns; /* CLOCK_BOOTTIME until which this leader's kernel may answer questions (L14) */
-	__u64 protects; /* the host has IPsec policies: what says something leaves through the stack (L14) */
-	__u64 pace_kib_ns; /* time that a KiB of long messages takes to leave; zero: none */
-	/* line 2: doorbells, zero is "do not ring". Armed by user space, cleared by whoever rings */
+	__u64 own_mac; /* {valid:16, mac:48}: the interface's MAC address */
+	__u64 answer_until_ns; /* CLOCK_BOOTTIME until which the read cache may respond (L14) */
+	__u64 protects; /* the host has IPsec policies, so responses must go through the stack (L14) */
+	__u64 pace_kib_ns; /* pacing interval per KiB of long messages; zero disables pacing */
+	/* line 2: doorbells. User space arms them, and the program that rings one resets it to zero. */
 	__u64 ring_at_op; /* ring when an op >= this is logged */
 	__u64 ring_at_commit; /* ring when a commit >= this is seen */
 	__u64 ring_on_quorum; /* non-zero: pass the packet that completes a quorum */
 	__u64 pad2[5];
 	/* line 3: stored by the kernel programs */
 	__u64 commit; /* tagged {epoch, op}: highest commit number seen (F10) */
-	__u64 last_leader_ns; /* last packet of the view's leader that says something new (U9) */
-	__u64 carriers; /* carriers that met the broadcast program: others were lost on the way to it */
-	__u64 heard_op; /* tagged {epoch, op}: highest op that the leader has prepared (U9) */
-	__u64 heard_count; /* tagged {epoch, count}: highest count of its Commits (U9) */
-	__u64 answered; /* questions were answered since user space cleared it */
+	__u64 last_leader_ns; /* time of the leader's last packet that was not a duplicate (U9) */
+	__u64 carriers; /* broadcast templates that reached the egress program */
+	__u64 heard_op; /* tagged {epoch, op}: highest op in the leader's Prepares (U9) */
+	__u64 heard_count; /* tagged {epoch, seq}: highest sequence number in its Commits (U9) */
+	__u64 answered; /* the read cache had a hit since user space cleared this */
 	__u64 departs_ns; /* CLOCK_MONOTONIC at which the next long message may leave */
 	__u64 pad3;
 	/* per peer */
-	__u64 acked[ELEC_MEMBERS_MAX]; /* tagged {epoch, op}: cumulative maximum (L2) */
-	__u64 incarnation[ELEC_MEMBERS_MAX]; /* whose acks count; zero: nobody's */
+	__u64 acked[ELEC_MEMBERS_MAX]; /* tagged {epoch, op}: match index (L2) */
+	__u64 incarnation[ELEC_MEMBERS_MAX]; /* expected incarnation; zero matches none */
 	__u64 next_hop[ELEC_MEMBERS_MAX]; /* {valid:16, mac:48}, fed from the neighbour table */
 };
 
@@ -135,23 +134,23 @@ struct elec_slot {
 	__u8 payload[]; /* slot_payload_bytes and 4 bytes of room for the checksum's padding */
 };
 
-/* A question and its answer. User space alone writes them, and makes `version` odd for as long. */
+/* A read cache entry. User space writes it under a seqlock: `version` is odd during a write. */
 struct elec_answer {
 	__u64 version; /* 0: never written */
-	__u64 hash; /* of the question */
-	__u32 bytes; /* of the answer; 0: there is none */
+	__u64 hash; /* of the query */
+	__u32 bytes; /* length of the response; 0 if the slot is empty */
 	__u32 used; /* set by the program; user space clears it */
-	/* `about` as far as it counts, the question; in the next word `elec_told` and the answer. What is left of a word is 0. */
+	/* The masked descriptor, the query's body, and the response with its header, each zero-padded to words. */
 	__u64 words[1 + ELEC_QUESTION_WORDS + ELEC_ANSWER_WORDS];
 };
 
 _Static_assert(sizeof(struct elec_slot) == ELEC_SLOT_HDR_BYTES, "slot header");
-_Static_assert(sizeof(struct elec_round) == 64, "one cache line a round");
+_Static_assert(sizeof(struct elec_round) == 64, "one cache line per round");
 
-/* One counter a verdict (F11). `pass_` goes on unchanged, `drop_` ends here, `tx_` is turned round. */
+/* One counter per verdict (F11). PASS leaves the packet unmodified, DROP consumes it, TX rewrites it as a reply. */
 enum elec_verdict {
 	ELEC_PASS_FOREIGN, /* not for this endpoint */
-	ELEC_PASS_FRAMING, /* ours, but fragments, IP options, merged segments or no checksum: the stack's business */
+	ELEC_PASS_FRAMING, /* fragments, IP options, unsupported GSO batches or no checksum */
 	ELEC_PASS_MALFORMED, /* F1: magic, version, kind or lengths */
 	ELEC_PASS_CONFIG, /* F1: another group or configuration hash */
 	ELEC_PASS_MESSAGE, /* for the application */
@@ -168,32 +167,32 @@ enum elec_verdict {
 	ELEC_PASS_CONTENDED, /* L2: compare-and-swap lost too often */
 	ELEC_DROP_CHECKSUM, /* F1: UDP checksum wrong */
 	ELEC_DROP_VIEW_OLD, /* F3 */
-	ELEC_DROP_SOURCE, /* F4, L2: not from where that member lives */
+	ELEC_DROP_SOURCE, /* F4, L2: wrong source address or incarnation */
 	ELEC_DROP_TARGET, /* F4: the tag was made for other members */
 	ELEC_DROP_KEY, /* F4: made with a key that is not accepted here */
 	ELEC_DROP_TAG, /* F4: the tag is wrong */
 	ELEC_DROP_NOT_DURABLE, /* F8: `disk`, duplicate above durable */
 	ELEC_DROP_LOGGED, /* logged, acked later: with the rest of its burst, or (`disk`) by user space */
-	ELEC_DROP_ACK_FAILED, /* logged, but the ack could not be built; a resend heals it */
-	ELEC_DROP_COMMIT, /* F10: commit number absorbed */
+	ELEC_DROP_ACK_FAILED, /* logged, but the ack could not be built; the leader will resend */
+	ELEC_DROP_COMMIT, /* F10: commit number recorded */
 	ELEC_DROP_VOTE, /* L2: vote counted, quorum not complete */
 	ELEC_DROP_VOTE_REPEATED, /* L2: counted before, or the round was complete */
 	ELEC_DROP_VOTE_STALE, /* L2: another leader epoch, round or an op not in flight */
 	ELEC_DROP_VOTE_STRANGER, /* L2: unexpected incarnation, or self */
-	ELEC_DROP_QUORUM_QUIET, /* L3: quorum complete, nobody asked to be woken */
+	ELEC_DROP_QUORUM_QUIET, /* L3: quorum complete, no wake-up requested */
 	ELEC_PASS_QUORUM, /* L3: quorum complete, this packet wakes user space */
 	ELEC_TX_ACK, /* F7: logged and acked */
 	ELEC_TX_ACK_REPEATED, /* F8: duplicate, acked again */
-	ELEC_CARRIER, /* broadcast program ran on a carrier */
-	ELEC_CARRIER_MALFORMED, /* from our socket, but not a well-formed carrier: consumed */
+	ELEC_CARRIER, /* the egress program processed a broadcast template */
+	ELEC_CARRIER_MALFORMED, /* a malformed template from our socket was dropped */
 	ELEC_CLONE_SENT,
 	ELEC_CLONE_FAILED, /* L7 */
 	ELEC_CLONE_UNRESOLVED, /* L7: no next hop for this peer */
 	ELEC_RANG, /* doorbell rung */
-	ELEC_PASS_HARDWARE_ADDRESS, /* for us, in a frame for another or for all: the stack's business */
-	ELEC_TX_ANSWER, /* L14: a client's question, answered */
-	ELEC_DROP_ANSWER_FAILED, /* L14: the answer could not be built; the client asks again */
-	ELEC_TX_TAIL, /* L16: a member was told where the log ends */
+	ELEC_PASS_HARDWARE_ADDRESS, /* our IP address, but not our MAC address */
+	ELEC_TX_ANSWER, /* L14: a query was served from the read cache */
+	ELEC_DROP_ANSWER_FAILED, /* L14: the response could not be built; the client will retry */
+	ELEC_TX_TAIL, /* L16: the log's tail was sent to a member */
 	ELEC_VERDICTS
 };
 

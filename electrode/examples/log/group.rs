@@ -1,4 +1,4 @@
-//! The members in one process, who takes turns, and the client that writes.
+//! Runs all members in one thread, and acts as their client.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
@@ -9,30 +9,29 @@ use electrode::types::ReplicaId;
 use tempfile::TempDir;
 
 use super::Result;
-use super::memory::Memory;
+use super::hard_state::HardState;
 use super::replica::Replica;
 
 const PORT: u16 = 7000;
-/// Far beyond what it takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Group {
     /// `None` where a member was killed.
     replicas: Vec<Option<Replica>>,
-    /// Lines that are safe.
+    /// The lines that were reported to the client as committed.
     pub acknowledged: Vec<String>,
     written: usize,
     members: Vec<SocketAddr>,
     seed: u64,
     loss: f64,
-    since: Instant,
+    started: Instant,
     disks: TempDir,
     fabric: Option<Fabric>,
 }
 
 impl Group {
-    /// A group that never was before.
-    pub fn found(fabric: Option<Fabric>, members: usize, seed: u64, loss: f64) -> Result<Self> {
+    /// Starts a new group.
+    pub fn bootstrap(fabric: Option<Fabric>, members: usize, seed: u64, loss: f64) -> Result<Self> {
         let members = match &fabric {
             Some(fabric) => fabric.hosts().iter().map(|host| (host.addr(), PORT).into()).collect(),
             None => free_ports(members)?,
@@ -44,26 +43,26 @@ impl Group {
             members,
             seed,
             loss,
-            since: Instant::now(),
+            started: Instant::now(),
             disks: TempDir::new()?,
             fabric,
         };
         for i in 0..group.members.len() {
-            let memory = Memory::found(&group.disks.path().join(i.to_string()))?;
-            let replica = group.open(i, memory)?;
+            let hard_state = HardState::create(&group.disks.path().join(i.to_string()))?;
+            let replica = group.open(i, hard_state)?;
             group.replicas.push(Some(replica));
         }
         Ok(group)
     }
 
     /// A socket stays in the namespace in which it is opened, and so do the programs of its endpoint.
-    fn open(&mut self, i: usize, memory: Memory) -> Result<Replica> {
+    fn open(&mut self, i: usize, hard_state: HardState) -> Result<Replica> {
         let config = EndpointConfig::new(self.members.clone(), ReplicaId(i as u8));
         self.seed += 1;
         let loss = (self.loss, fastrand::Rng::with_seed(self.seed));
         match &self.fabric {
-            Some(fabric) => fabric.host(i).netns().run(|| Replica::open(config, memory, loss))?,
-            None => Replica::open(config, memory, loss),
+            Some(fabric) => fabric.host(i).netns().run(|| Replica::open(config, hard_state, loss))?,
+            None => Replica::open(config, hard_state, loss),
         }
     }
 
@@ -71,19 +70,19 @@ impl Group {
         self.replicas.iter().flatten().next().map_or("none", |replica| replica.endpoint().choice().backend)
     }
 
-    /// Everybody's turn. On hosts of their own members would wait here, not look.
+    /// Polls each member once. With a thread each, the members would block instead.
     fn step(&mut self) -> Result {
-        if self.since.elapsed() > PATIENCE {
-            return Err(format!("timed out after {PATIENCE:?}").into());
+        if self.started.elapsed() > TIMEOUT {
+            return Err(format!("timed out after {TIMEOUT:?}").into());
         }
         self.replicas.iter_mut().flatten().try_for_each(|replica| replica.step(Duration::ZERO))
     }
 
-    /// Who leads the latest view, as soon as somebody does.
+    /// Waits for a leader, and returns the one with the highest view.
     pub fn leader(&mut self) -> Result<usize> {
         loop {
             let views = self.replicas.iter().enumerate();
-            let views = views.filter_map(|(i, replica)| Some((replica.as_ref()?.leads()?, i)));
+            let views = views.filter_map(|(i, replica)| Some((replica.as_ref()?.leading_view()?, i)));
             if let Some((_, leader)) = views.max() {
                 return Ok(leader);
             }
@@ -91,15 +90,17 @@ impl Group {
         }
     }
 
-    /// Gives the leader a new line. If it is still the leader when that is committed, the line is safe; otherwise nobody
-    /// knows, and the client goes on to the next line until one is.
+    /// Writes lines until one is committed. If the leader changes first, the outcome of that line is unknown,
+    /// and the client moves on to the next.
     pub fn write(&mut self) -> Result {
         loop {
             let leader = self.leader()?;
-            let (line, view) = (self.new_line(), self.replicas[leader].as_ref().and_then(Replica::leads));
+            let (line, view) =
+                (self.new_line(), self.replicas[leader].as_ref().and_then(Replica::leading_view));
             let Some(replica) = &mut self.replicas[leader] else { continue };
             let op = replica.append(&line)?;
-            while let Some(replica) = self.replicas[leader].as_ref().filter(|replica| replica.leads() == view)
+            while let Some(replica) =
+                self.replicas[leader].as_ref().filter(|replica| replica.leading_view() == view)
             {
                 if replica.commit() >= op {
                     self.acknowledged.push(line);
@@ -115,8 +116,8 @@ impl Group {
         format!("line {}", self.written)
     }
 
-    /// Its process is gone, and with it the log.
-    pub fn kill_with_lines_on_their_way(&mut self, i: usize) -> Result {
+    /// Kills member `i`, which loses its log, just after it has broadcast five lines.
+    pub fn kill_during_writes(&mut self, i: usize) -> Result {
         let lines: Vec<_> = (0..5).map(|_| self.new_line()).collect();
         if let Some(mut replica) = self.replicas[i].take() {
             lines.iter().try_for_each(|line| replica.append(line).map(drop))?;
@@ -126,16 +127,16 @@ impl Group {
     }
 
     /// Starts a killed member again and waits until it has a log.
-    pub fn bring_back(&mut self, i: usize) -> Result {
-        let memory = Memory::next_life(&self.disks.path().join(i.to_string()))?;
-        self.replicas[i] = Some(self.open(i, memory)?);
+    pub fn restart(&mut self, i: usize) -> Result {
+        let hard_state = HardState::reopen(&self.disks.path().join(i.to_string()))?;
+        self.replicas[i] = Some(self.open(i, hard_state)?);
         while self.replicas[i].as_ref().is_some_and(|replica| replica.log().is_empty()) {
             self.step()?;
         }
         Ok(())
     }
 
-    /// The log of each member, once all of them know that everything is committed.
+    /// Waits until every member has committed everything, and returns their logs.
     pub fn settle(&mut self) -> Result<Vec<Vec<String>>> {
         loop {
             let replicas = || self.replicas.iter().flatten();

@@ -4,12 +4,12 @@
 //! cargo run -p electrode --features fabric --example log
 //! ```
 //!
-//! Three members on virtual hosts as root, on loopback otherwise, and a client that writes line after line while a
-//! tenth of all packets gets lost and leaders are killed. Start reading in `replica.rs`.
+//! Three members run on virtual hosts as root, and on loopback otherwise. A client writes lines while a tenth
+//! of all packets are lost and leaders are killed. Start reading in `replica.rs`.
 
 mod group;
-mod letter;
-mod memory;
+mod hard_state;
+mod message;
 mod replica;
 
 use std::io::{self, Write};
@@ -18,13 +18,13 @@ use electrode::fabric::{Fabric, FabricConfig, FabricError};
 
 use self::group::Group;
 
-/// Of whatever can fail here.
+/// The result type of this example.
 pub type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 const MEMBERS: usize = 3;
-/// Leaders that are killed, one after the other: each is needed for a majority once the next one is gone.
+/// The number of leaders to kill in turn. Each must recover, because the majority needs it after the next kill.
 const KILLS: usize = 6;
-/// Lines that are written under each.
+/// Lines written per leader.
 const LINES: usize = 50;
 
 #[allow(dead_code, reason = "the test of this example starts at `run`")]
@@ -33,15 +33,15 @@ fn main() -> Result {
     run(fabric, 1, 0.1, &mut io::stdout()).map(drop)
 }
 
-/// What is left in the end.
+/// The final state of a run.
 pub struct Outcome {
-    /// Lines that the client was told are safe, in this order.
+    /// The lines that were reported to the client as committed, in order.
     pub acknowledged: Vec<String>,
     /// The log of each member.
     pub logs: Vec<Vec<String>>,
 }
 
-/// On virtual hosts if they could be made, on loopback otherwise. `seed` and `loss` say which packets get lost.
+/// Runs the example on `fabric`, or on loopback if there is none. `seed` and `loss` determine which packets are lost.
 pub fn run(
     fabric: std::result::Result<Fabric, FabricError>,
     seed: u64,
@@ -51,7 +51,7 @@ pub fn run(
     if let Err(reason) = &fabric {
         writeln!(out, "cannot create virtual hosts: {reason}")?;
     }
-    let mut group = Group::found(fabric.ok(), MEMBERS, seed, loss)?;
+    let mut group = Group::bootstrap(fabric.ok(), MEMBERS, seed, loss)?;
     writeln!(out, "{MEMBERS} members, backend {}", group.backend())?;
     for kill in 0..KILLS {
         for _ in 0..LINES {
@@ -59,14 +59,14 @@ pub fn run(
         }
         let leader = group.leader()?;
         write!(out, "{:3} lines committed; killed the leader, member {leader}; ", group.acknowledged.len())?;
-        group.kill_with_lines_on_their_way(leader)?;
+        group.kill_during_writes(leader)?;
         if kill % 2 == 0 {
             group.write()?;
             writeln!(out, "member {} takes over", group.leader()?)?;
         } else {
             writeln!(out, "it restarts without its log before the others notice")?;
         }
-        group.bring_back(leader)?;
+        group.restart(leader)?;
     }
     let logs = group.settle()?;
     let equal = logs.windows(2).all(|pair| pair[0] == pair[1]);

@@ -1,45 +1,45 @@
-//! One member. Electrode copies, logs, acknowledges and counts; what is left are elections, catching up and resends.
+//! One member of the group. Electrode broadcasts, logs, acknowledges and counts. This module adds elections,
+//! catching up and resends.
 //!
 //! ```text
-//!  Follow ── the leader is silent ──> Between ── votes of a majority ──> Lead
-//!  Follow <── holds the leader's log ── Between <── a later view is heard of ── Follow, Lead
+//!  Follow ── leader timeout ──> ViewChange ── majority of votes ──> Lead
+//!  Follow <── has the leader's log ── ViewChange <── sees a higher view ── Follow, Lead
 //! ```
 //!
-//! A view belongs to one member, and only to the next view that is its own does a member stand for election. A vote says
-//! "your log is as good as mine", so whoever has a majority of them holds all that was ever acknowledged. Numbers in
-//! brackets are those of the duties in `docs/protocol.md`.
+//! Each view is assigned to one member, which is its only candidate. Members vote only for a log that is at
+//! least as up to date as their own, so the winner has every committed op. Numbers in brackets refer to the
+//! duties in `docs/protocol.md`.
 
 use std::time::Duration;
 
 use electrode::config::EndpointConfig;
 use electrode::quorum::majority;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::{Endpoint, Event, Patience, Round};
+use electrode::{Endpoint, Event, Round, WakePolicy};
 
 use super::Result;
-use super::letter::{LINE_BYTES_MAX, Letter, lines_that_fit};
-use super::memory::Memory;
+use super::hard_state::HardState;
+use super::message::{LINE_BYTES_MAX, Message, lines_that_fit};
 
-/// How often a leader resends and the others ask.
+/// The retransmission interval.
 const TICK_NS: u64 = 5_000_000;
-/// How long a leader may be silent before the member whose turn is next stands for election; the one after that waits
-/// twice as long.
-const SILENCE_NS: u64 = 200_000_000;
-/// Resends to one member at a time.
+/// The election timeout of the member that leads the next view. The member after it waits twice as long, and so on.
+const ELECTION_TIMEOUT_NS: u64 = 200_000_000;
+/// The most ops resent to one member per tick.
 const RESENDS: u64 = 32;
 
 enum Role {
-    /// Ops after `inherited` are this view's own.
+    /// The ops up to `inherited` are from earlier views.
     Lead {
         inherited: OpNumber,
     },
     Follow,
-    /// Between two views, the gate frozen. The old log stays as it is until the new one is complete [12].
-    Between {
+    /// The gate is frozen. The old log stays unchanged until the new one is complete [12].
+    ViewChange {
         votes: ReplicaSet,
-        /// The leader's log behind what is committed here.
+        /// The leader's lines after this member's commit number.
         fetched: Vec<String>,
-        /// Enough of it.
+        /// The last op to fetch.
         until: OpNumber,
     },
 }
@@ -48,48 +48,52 @@ pub struct Replica {
     endpoint: Endpoint,
     me: ReplicaId,
     members: usize,
-    memory: Memory,
+    hard_state: HardState,
     role: Role,
     /// Op n is line n - 1.
     log: Vec<String>,
-    /// The view whose leader ordered the log, which is not the view of its last op.
+    /// The last view in which this member led or followed. The last op may be from an earlier view.
     log_view: View,
-    /// Highest op that was heard to be committed.
-    heard_commit: OpNumber,
-    /// The log is not one that was lost with an earlier life.
+    /// The highest op known to be committed, which may be beyond the end of the log.
+    known_commit: OpNumber,
+    /// False from a restart until the log has been fetched again.
     has_log: bool,
-    /// The life in which each member was last heard.
-    lives: Vec<u32>,
-    /// Since when the leader could have been heard.
-    since_ns: u64,
+    /// The latest known incarnation of each member.
+    incarnations: Vec<u32>,
+    /// When the election timer was last reset.
+    timer_start_ns: u64,
     tick_ns: u64,
-    /// For tests: chance that what this member sends is lost on the way, and the dice.
+    /// For tests: the probability that an outgoing packet is dropped, and its random source.
     loss: (f64, fastrand::Rng),
 }
 
 impl Replica {
-    /// `config.incarnation` is taken from `memory`.
-    pub fn open(mut config: EndpointConfig, memory: Memory, loss: (f64, fastrand::Rng)) -> Result<Self> {
-        config.incarnation = memory.life; // [1]
-        let (me, members, founds) = (config.me, config.members.len(), memory.life == 1);
-        let lives = vec![config.peer_incarnation; members];
+    /// `config.incarnation` is taken from `hard_state`.
+    pub fn open(
+        mut config: EndpointConfig,
+        hard_state: HardState,
+        loss: (f64, fastrand::Rng),
+    ) -> Result<Self> {
+        config.incarnation = hard_state.incarnation; // [1]
+        let (me, members, first_start) = (config.me, config.members.len(), hard_state.incarnation == 1);
+        let incarnations = vec![config.peer_incarnation; members];
         let endpoint = Endpoint::open(config)?;
         let mut replica = Self {
             me,
             members,
-            memory,
-            role: Role::Between { votes: ReplicaSet::EMPTY, fetched: vec![], until: OpNumber(u64::MAX) },
+            hard_state,
+            role: Role::ViewChange { votes: ReplicaSet::EMPTY, fetched: vec![], until: OpNumber(u64::MAX) },
             log: vec![],
             log_view: View(0),
-            heard_commit: OpNumber(0),
-            has_log: founds,
-            lives,
-            since_ns: 0,
+            known_commit: OpNumber(0),
+            has_log: first_start,
+            incarnations,
+            timer_start_ns: 0,
             tick_ns: 0,
             loss,
             endpoint,
         };
-        match (founds, replica.leader_of(View(0)) == me) {
+        match (first_start, replica.leader_of(View(0)) == me) {
             (true, true) => replica.lead()?,
             (true, false) => replica.follow()?,
             (false, _) => {}
@@ -98,24 +102,24 @@ impl Replica {
     }
 
     /// The view that this member leads, if it does.
-    pub fn leads(&self) -> Option<View> {
-        matches!(self.role, Role::Lead { .. }).then_some(self.memory.view)
+    pub fn leading_view(&self) -> Option<View> {
+        matches!(self.role, Role::Lead { .. }).then_some(self.hard_state.view)
     }
 
-    /// The log; what is committed is the beginning of it.
+    /// Returns the log, including uncommitted lines.
     pub fn log(&self) -> &[String] {
         &self.log
     }
 
     pub fn commit(&self) -> OpNumber {
-        self.heard_commit.min(self.last_op())
+        self.known_commit.min(self.last_op())
     }
 
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
 
-    /// Leader: a new line. It is acknowledged once [`Replica::commit`] has reached it in the same view.
+    /// Appends a line at the leader. It is committed once [`Replica::commit`] reaches it in the same view.
     pub fn append(&mut self, line: &str) -> Result<OpNumber> {
         if line.len() > LINE_BYTES_MAX {
             return Err(
@@ -125,46 +129,46 @@ impl Replica {
         self.log.push(line.into());
         let op = self.last_op();
         let round = self.round(op);
-        let round = Round { targets: self.survivors(round.targets), ..round };
+        let round = Round { targets: self.simulate_loss(round.targets), ..round };
         self.endpoint.elec_broadcast(&round, line.as_bytes())?;
         Ok(op)
     }
 
-    /// Waits for news for so long, and does what there is to do.
+    /// Waits up to `timeout` for events, and handles them.
     pub fn step(&mut self, timeout: Duration) -> Result {
-        self.endpoint.wait(timeout, Patience::Eager)?;
-        let (log, heard_commit) = (&mut self.log, &mut self.heard_commit);
-        let (mut letters, mut newest) = (vec![], View(0));
+        self.endpoint.wait(timeout, WakePolicy::Eager)?;
+        let (log, known_commit) = (&mut self.log, &mut self.known_commit);
+        let (mut messages, mut newest) = (vec![], View(0));
         self.endpoint.elec_poll_message(64, &mut |event| match event {
             Event::Logged { payload, .. } => log.push(line(payload)),
             Event::Quorum { last: op, .. } | Event::Commit { commit: op, .. } => {
-                *heard_commit = op.max(*heard_commit);
+                *known_commit = op.max(*known_commit);
             }
             Event::NewerView { view, .. } => newest = newest.max(view),
             Event::Message { sender: Some(sender), incarnation, payload, .. } => {
-                letters.push((sender, incarnation, payload.to_vec()));
+                messages.push((sender, incarnation, payload.to_vec()));
             }
             _ => {}
         })?;
-        for (sender, life, letter) in letters {
-            let known = &mut self.lives[sender.index()];
-            if life > *known {
-                *known = life;
-                self.endpoint.expect_incarnation(sender, life); // [2]
+        for (sender, sender_incarnation, message) in messages {
+            let known = &mut self.incarnations[sender.index()];
+            if sender_incarnation > *known {
+                *known = sender_incarnation;
+                self.endpoint.expect_incarnation(sender, sender_incarnation); // [2]
             }
-            if let Ok(letter) = serde_json::from_slice(&letter)
-                && life == self.lives[sender.index()]
+            if let Ok(message) = serde_json::from_slice(&message)
+                && sender_incarnation == self.incarnations[sender.index()]
             {
-                self.on_letter(sender, letter)?;
+                self.on_message(sender, message)?;
             }
         }
-        if newest > self.memory.view {
-            self.enter(newest)?;
+        if newest > self.hard_state.view {
+            self.enter_view(newest)?;
         }
         let now = self.endpoint.now_ns();
-        if now > self.tick_ns + SILENCE_NS / 2 {
-            // Whoever was away itself cannot say that the leader was silent.
-            self.since_ns = now;
+        if now > self.tick_ns + ELECTION_TIMEOUT_NS / 2 {
+            // This process was paused, so the elapsed time says nothing about the leader.
+            self.timer_start_ns = now;
         }
         if now >= self.tick_ns {
             self.tick()?;
@@ -173,32 +177,36 @@ impl Replica {
         Ok(self.endpoint.flush()?)
     }
 
-    fn on_letter(&mut self, sender: ReplicaId, letter: Letter) -> Result {
-        match letter {
-            // Without its log it has no vote [15].
-            Letter::Elect { view, log_view, last_op } if self.has_log && self.leader_of(view) == sender => {
-                if view > self.memory.view {
-                    self.enter(view)?;
-                }
-                let promised = view == self.memory.view && matches!(self.role, Role::Between { .. });
-                if promised && (log_view, last_op) >= (self.log_view, self.last_op()) {
-                    self.send(ReplicaSet::EMPTY.with(sender), &Letter::Vote { view })?;
-                }
-            }
-            // Without its log it may be the vote for an earlier life [14].
-            Letter::Vote { view } if self.has_log && view == self.memory.view => self.on_vote(sender)?,
-            Letter::Ask { view, life, from } if self.leads().is_some() => {
-                if view > self.memory.view {
-                    // It has promised a view that never began, and may not come back to this one.
-                    return self.stand(view);
-                }
-                self.answer(sender, life, from)?;
-            }
-            Letter::Log { view, life, from, lines, last_op }
-                if life == self.memory.life && self.leader_of(view) == sender && view >= self.memory.view =>
+    fn on_message(&mut self, sender: ReplicaId, message: Message) -> Result {
+        match message {
+            // A member that has lost its log must not vote [15].
+            Message::RequestVote { view, log_view, last_op }
+                if self.has_log && self.leader_of(view) == sender =>
             {
-                if view > self.memory.view {
-                    self.enter(view)?;
+                if view > self.hard_state.view {
+                    self.enter_view(view)?;
+                }
+                let promised = view == self.hard_state.view && matches!(self.role, Role::ViewChange { .. });
+                if promised && (log_view, last_op) >= (self.log_view, self.last_op()) {
+                    self.send(ReplicaSet::EMPTY.with(sender), &Message::Vote { view })?;
+                }
+            }
+            // If the log was lost, the vote may be meant for an earlier incarnation [14].
+            Message::Vote { view } if self.has_log && view == self.hard_state.view => self.on_vote(sender)?,
+            Message::FetchLog { view, incarnation, from } if self.leading_view().is_some() => {
+                if view > self.hard_state.view {
+                    // The sender has promised a view that never started, so it cannot rejoin this one.
+                    return self.campaign(view);
+                }
+                self.send_log(sender, incarnation, from)?;
+            }
+            Message::Log { view, incarnation, from, lines, last_op }
+                if incarnation == self.hard_state.incarnation
+                    && self.leader_of(view) == sender
+                    && view >= self.hard_state.view =>
+            {
+                if view > self.hard_state.view {
+                    self.enter_view(view)?;
                 }
                 self.on_log(from, lines, last_op)?;
             }
@@ -207,137 +215,140 @@ impl Replica {
         Ok(())
     }
 
-    /// Leaves for another view: from here on nothing is acknowledged or counted in an earlier one.
-    fn enter(&mut self, view: View) -> Result {
+    /// Enters `view`. From here on, nothing is acknowledged or counted in an earlier view.
+    fn enter_view(&mut self, view: View) -> Result {
         let log = &mut self.log;
         self.endpoint.gate().freeze(&mut |event| {
             if let Event::Logged { payload, .. } = event {
                 log.push(line(payload)); // [10]
             }
         })?;
-        self.memory.promise(view)?; // [11]
-        self.role = Role::Between { votes: ReplicaSet::EMPTY, fetched: vec![], until: OpNumber(u64::MAX) };
-        self.since_ns = self.endpoint.now_ns();
+        self.hard_state.promise(view)?; // [11]
+        self.role = Role::ViewChange { votes: ReplicaSet::EMPTY, fetched: vec![], until: OpNumber(u64::MAX) };
+        self.timer_start_ns = self.endpoint.now_ns();
         Ok(())
     }
 
-    /// Stands for election in the next view that is this member's own.
-    fn stand(&mut self, above: View) -> Result {
+    /// Starts an election for the next view that is assigned to this member.
+    fn campaign(&mut self, above: View) -> Result {
         let mut view = above.next();
         while self.leader_of(view) != self.me {
             view = view.next();
         }
-        self.enter(view)?;
+        self.enter_view(view)?;
         self.on_vote(self.me)?;
         self.tick()
     }
 
     fn on_vote(&mut self, from: ReplicaId) -> Result {
-        let Role::Between { votes, .. } = &mut self.role else { return Ok(()) };
+        let Role::ViewChange { votes, .. } = &mut self.role else { return Ok(()) };
         *votes = votes.with(from);
         if votes.len() >= majority(self.members) { self.lead() } else { Ok(()) }
     }
 
     fn lead(&mut self) -> Result {
         let inherited = self.last_op();
-        self.log_view = self.memory.view;
+        self.log_view = self.hard_state.view;
         self.role = Role::Lead { inherited };
         self.endpoint.gate().lead(self.log_view, inherited)?;
-        // [5]: an empty line of this view, with which all before it are committed.
+        // Committing an empty line of this view commits all earlier lines [5].
         self.append("").map(drop)
     }
 
-    /// A part of the leader's log. Complete, it takes the place of what was not committed here [12].
+    /// Handles a chunk of the leader's log. Once complete, that log replaces the uncommitted suffix [12].
     fn on_log(&mut self, from: OpNumber, mut lines: Vec<String>, last_op: OpNumber) -> Result {
-        let kept = self.commit().0;
-        let Role::Between { fetched, until, .. } = &mut self.role else { return Ok(()) };
+        let committed = self.commit().0;
+        let Role::ViewChange { fetched, until, .. } = &mut self.role else { return Ok(()) };
         *until = last_op.min(*until);
-        let held = kept + fetched.len() as u64;
-        if from.0 != held + 1 {
+        let last = committed + fetched.len() as u64;
+        if from.0 != last + 1 {
             return Ok(());
         }
         fetched.append(&mut lines);
-        if kept + (fetched.len() as u64) < until.0 {
-            return self.ask();
+        if committed + (fetched.len() as u64) < until.0 {
+            return self.fetch_log();
         }
-        self.log.truncate(kept as usize);
+        self.log.truncate(committed as usize);
         self.log.append(fetched);
         self.follow()
     }
 
-    /// The log is that of the view's leader.
+    /// Starts following. The log must be a prefix of the leader's.
     fn follow(&mut self) -> Result {
-        (self.log_view, self.has_log) = (self.memory.view, true);
+        (self.log_view, self.has_log) = (self.hard_state.view, true);
         self.role = Role::Follow;
-        self.since_ns = self.endpoint.now_ns();
+        self.timer_start_ns = self.endpoint.now_ns();
         let (view, last_op) = (self.log_view, self.last_op());
         let leader = self.leader_of(view);
         self.endpoint.gate().follow(view, leader, last_op)?;
         Ok(())
     }
 
-    fn answer(&mut self, to: ReplicaId, life: u32, from: OpNumber) -> Result {
+    fn send_log(&mut self, to: ReplicaId, incarnation: u32, from: OpNumber) -> Result {
         let lines = lines_that_fit(&self.log, from, self.endpoint.payload_bytes_max());
-        let (view, last_op) = (self.memory.view, self.last_op());
-        self.send(ReplicaSet::EMPTY.with(to), &Letter::Log { view, life, from, lines, last_op })
+        let (view, last_op) = (self.hard_state.view, self.last_op());
+        self.send(ReplicaSet::EMPTY.with(to), &Message::Log { view, incarnation, from, lines, last_op })
     }
 
-    fn ask(&mut self) -> Result {
-        let Role::Between { fetched, .. } = &self.role else { return Ok(()) };
+    fn fetch_log(&mut self) -> Result {
+        let Role::ViewChange { fetched, .. } = &self.role else { return Ok(()) };
         let from = OpNumber(self.commit().0 + fetched.len() as u64 + 1);
-        self.send(self.others(), &Letter::Ask { view: self.memory.view, life: self.memory.life, from })
+        self.send(
+            self.others(),
+            &Message::FetchLog { view: self.hard_state.view, incarnation: self.hard_state.incarnation, from },
+        )
     }
 
-    /// What packets that got lost make necessary, and leaders.
+    /// Handles retransmissions and the election timeout.
     fn tick(&mut self) -> Result {
-        let (view, now) = (self.memory.view, self.endpoint.now_ns());
-        let heard_ns = match self.role {
+        let (view, now) = (self.hard_state.view, self.endpoint.now_ns());
+        let contact_ns = match self.role {
             Role::Lead { inherited } => return self.resend(inherited),
-            // [8]: most of what a leader says never reaches the process.
-            Role::Follow => self.endpoint.last_leader_ns().max(self.since_ns),
-            Role::Between { .. } => self.since_ns,
+            // The kernel consumes most of the leader's packets, so ask the endpoint [8].
+            Role::Follow => self.endpoint.last_leader_ns().max(self.timer_start_ns),
+            Role::ViewChange { .. } => self.timer_start_ns,
         };
-        let turn = match (self.me.index() + self.members - self.leader_of(view).index()) % self.members {
+        let rank = match (self.me.index() + self.members - self.leader_of(view).index()) % self.members {
             0 => self.members,
-            turn => turn,
+            rank => rank,
         };
-        if self.has_log && now.saturating_sub(heard_ns) > SILENCE_NS * turn as u64 {
-            self.stand(view)
+        if self.has_log && now.saturating_sub(contact_ns) > ELECTION_TIMEOUT_NS * rank as u64 {
+            self.campaign(view)
         } else if matches!(self.role, Role::Follow) {
             Ok(())
         } else if self.has_log && self.leader_of(view) == self.me {
             let (log_view, last_op) = (self.log_view, self.last_op());
-            self.send(self.others(), &Letter::Elect { view, log_view, last_op })
-        } else if now >= self.endpoint.earlier_life_ends_ns() {
-            self.ask() // [16]
+            self.send(self.others(), &Message::RequestVote { view, log_view, last_op })
+        } else if now >= self.endpoint.previous_incarnation_expiry_ns() {
+            self.fetch_log() // [16]
         } else {
             Ok(())
         }
     }
 
-    /// [4]: each op again to whoever has not acknowledged it. What was there before the view began they ask for.
+    /// Resends each peer's unacknowledged ops [4]. Peers fetch the ops of earlier views themselves.
     fn resend(&mut self, inherited: OpNumber) -> Result {
         for peer in self.others().iter() {
-            let held = self.endpoint.acked(peer).max(inherited).0;
-            for op in (held + 1..=self.last_op().0).take(RESENDS as usize) {
-                let to = self.survivors(ReplicaSet::EMPTY.with(peer));
+            let last = self.endpoint.acked(peer).max(inherited).0;
+            for op in (last + 1..=self.last_op().0).take(RESENDS as usize) {
+                let to = self.simulate_loss(ReplicaSet::EMPTY.with(peer));
                 let line = &self.log[op as usize - 1];
                 self.endpoint.resend(&self.round(OpNumber(op)), to, line.as_bytes())?;
             }
         }
-        let to = self.survivors(self.others());
+        let to = self.simulate_loss(self.others());
         Ok(self.endpoint.send_commit(self.commit(), to)?)
     }
 
-    fn send(&mut self, to: ReplicaSet, letter: &Letter) -> Result {
-        let to = self.survivors(to);
-        Ok(self.endpoint.broadcast_message(to, &serde_json::to_vec(letter)?)?)
+    fn send(&mut self, to: ReplicaSet, message: &Message) -> Result {
+        let to = self.simulate_loss(to);
+        Ok(self.endpoint.broadcast_message(to, &serde_json::to_vec(message)?)?)
     }
 
-    /// Those of `to` whom a packet reaches.
-    fn survivors(&mut self, to: ReplicaSet) -> ReplicaSet {
-        let (chance, dice) = &mut self.loss;
-        to.iter().filter(|_| dice.f64() >= *chance).collect()
+    /// Removes random members from `to`.
+    fn simulate_loss(&mut self, to: ReplicaSet) -> ReplicaSet {
+        let (chance, rng) = &mut self.loss;
+        to.iter().filter(|_| rng.f64() >= *chance).collect()
     }
 
     fn round(&self, op: OpNumber) -> Round {

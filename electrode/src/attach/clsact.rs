@@ -10,56 +10,55 @@ use libbpf_sys::{bpf_tc_hook, bpf_tc_opts};
 
 use super::guard::Guard;
 use crate::libbpf::check;
-use crate::net::{Direction, FilterAt, QdiscLock};
+use crate::net::{Direction, FilterId, QdiscLock};
 
-/// How often attaching is tried where the qdisc, or the filter, is gone as soon as it was there: somebody removed the
-/// qdisc in between who knows nothing of our lock.
-const TRIES: u32 = 10;
-/// Between two tries.
-const PAUSE: Duration = Duration::from_millis(5);
+/// Attaching is retried because tools that ignore our lock can remove the qdisc at any time.
+const ATTEMPTS: u32 = 10;
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// The qdiscs that this process uses; the lock also serialises making and removing them.
-static QDISCS: Mutex<Vec<(Place, Weak<Qdisc>)>> = Mutex::new(Vec::new());
+static QDISCS: Mutex<Vec<(InterfaceId, Weak<Qdisc>)>> = Mutex::new(Vec::new());
 
 /// Inode of the network namespace, and the interface in it.
-type Place = (u64, u32);
+type InterfaceId = (u64, u32);
 
-fn qdiscs() -> MutexGuard<'static, Vec<(Place, Weak<Qdisc>)>> {
+fn qdiscs() -> MutexGuard<'static, Vec<(InterfaceId, Weak<Qdisc>)>> {
     QDISCS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The clsact qdisc of one interface, shared by all of our filters on it, whichever endpoint's: whoever goes
-/// last removes it if the first one made it, and if nobody else uses it by then.
+/// An interface's clsact qdisc, shared by all of this process's filters. Dropping it removes the qdisc if
+/// this process created it and it is unused.
 struct Qdisc {
-    /// Lives where the interface is: the last owner may be dropped in another namespace, where the same number is
-    /// another interface. Taken out when the qdisc is dropped.
+    /// Runs in the interface's namespace. The last reference may be dropped in another one, where the index
+    /// means a different interface. `None` only during `drop`.
     guard: Option<Guard>,
 }
 
 impl Qdisc {
     /// The qdisc of an interface in this thread's namespace.
-    fn of(known: &mut Vec<(Place, Weak<Self>)>, ifindex: u32) -> io::Result<Arc<Self>> {
-        let place = (std::fs::metadata("/proc/thread-self/ns/net")?.ino(), ifindex);
+    fn get_or_create(known: &mut Vec<(InterfaceId, Weak<Self>)>, ifindex: u32) -> io::Result<Arc<Self>> {
+        let interface = (std::fs::metadata("/proc/thread-self/ns/net")?.ino(), ifindex);
         known.retain(|(_, qdisc)| qdisc.strong_count() > 0);
-        // Only that of this place is held for a moment: letting go of the last hold on another one here would drop it
-        // under the lock that its drop takes.
-        if let Some(qdisc) = known.iter().find(|(at, _)| *at == place).and_then(|(_, qdisc)| qdisc.upgrade())
+        // Upgrade only the matching entry. Releasing the last reference to another one here would deadlock,
+        // because its `drop` takes the same lock.
+        if let Some(qdisc) =
+            known.iter().find(|(id, _)| *id == interface).and_then(|(_, qdisc)| qdisc.upgrade())
         {
             return Ok(qdisc);
         }
         let qdisc = Arc::new(Self { guard: Some(Guard::start(ifindex)?) });
-        known.push((place, Arc::downgrade(&qdisc)));
+        known.push((interface, Arc::downgrade(&qdisc)));
         Ok(qdisc)
     }
 
     fn guard(&self) -> &Guard {
-        self.guard.as_ref().expect("until it is dropped")
+        self.guard.as_ref().expect("only `drop` takes the guard")
     }
 }
 
 impl Drop for Qdisc {
     fn drop(&mut self) {
-        let _alone = qdiscs();
+        let _lock = qdiscs();
         drop(self.guard.take());
     }
 }
@@ -67,7 +66,7 @@ impl Drop for Qdisc {
 /// Our filter; dropping it removes it.
 pub(crate) struct Filter {
     qdisc: Arc<Qdisc>,
-    at: FilterAt,
+    location: FilterId,
 }
 
 impl Filter {
@@ -82,59 +81,68 @@ impl Filter {
             ..Default::default()
         };
         let (mut tries, mut held) = (1, None);
-        let (qdisc, at) = loop {
-            // Nobody removes the qdisc before our filter is on it: neither this process (the list is locked) nor the
-            // guard of one that was killed. Both locks are let go before the qdisc may be.
+        let (qdisc, location) = loop {
+            // The first lock keeps this process from removing the qdisc before the filter is attached, and
+            // the second keeps out the guards of killed processes. Both must be released before `qdisc` can
+            // be dropped.
             let mut known = qdiscs();
-            let alone = QdiscLock::take(ifindex);
-            let qdisc = held.take().map_or_else(|| Qdisc::of(&mut known, ifindex), Ok)?;
+            let lock = QdiscLock::acquire(ifindex);
+            let qdisc = held.take().map_or_else(|| Qdisc::get_or_create(&mut known, ifindex), Ok)?;
             let attached = attach(program, &hook)
-                .map(|(handle, priority, id)| FilterAt::new(ifindex, direction, handle, priority, id))
-                // A look that fails is no sign that it is not there.
-                .and_then(|at| if qdisc.guard().sees(at).unwrap_or(true) { Ok(at) } else { Err(gone()) });
-            drop((alone, known));
+                .map(|(handle, priority, id)| FilterId::new(ifindex, direction, handle, priority, id))
+                // A failed query does not show that the filter is missing.
+                .and_then(|location| {
+                    if qdisc.guard().has_filter(location).unwrap_or(true) {
+                        Ok(location)
+                    } else {
+                        Err(not_found())
+                    }
+                });
+            drop((lock, known));
             match attached {
-                Ok(at) => break (qdisc, at),
-                // No qdisc; which of the two depends on the kernel.
-                Err(e) if matches!(e.raw_os_error(), Some(libc::ENOENT | libc::EINVAL)) && tries < TRIES => {
+                Ok(location) => break (qdisc, location),
+                // The qdisc is missing. The error code depends on the kernel version.
+                Err(e)
+                    if matches!(e.raw_os_error(), Some(libc::ENOENT | libc::EINVAL)) && tries < ATTEMPTS =>
+                {
                     tries += 1;
-                    std::thread::sleep(PAUSE);
+                    std::thread::sleep(RETRY_DELAY);
                     qdisc.guard().make_qdisc()?;
                     held = Some(qdisc);
                 }
                 Err(e) => return Err(e),
             }
         };
-        let filter = Self { qdisc, at };
-        // A filter that the guard cannot take goes again.
-        filter.qdisc.guard().take(at)?;
+        let filter = Self { qdisc, location };
+        // If registration fails, dropping `filter` detaches it.
+        filter.qdisc.guard().register(location)?;
         Ok(filter)
     }
 
-    pub(super) fn is_gone(&self) -> bool {
-        matches!(self.qdisc.guard().sees(self.at), Ok(false))
+    pub(super) fn is_detached(&self) -> bool {
+        matches!(self.qdisc.guard().has_filter(self.location), Ok(false))
     }
 }
 
-fn gone() -> io::Error {
+fn not_found() -> io::Error {
     io::Error::from_raw_os_error(libc::ENOENT)
 }
 
-/// Handle and priority, which the kernel chooses, and the program's id.
+/// Returns the handle and priority that the kernel chose, and the program's ID.
 fn attach(program: BorrowedFd<'_>, hook: &bpf_tc_hook) -> io::Result<(u32, u32, u32)> {
     let mut opts = bpf_tc_opts {
         sz: size_of::<bpf_tc_opts>() as libbpf_sys::size_t,
         prog_fd: program.as_raw_fd(),
         ..Default::default()
     };
-    // SAFETY: initialised hook and options, which say how long they are.
+    // SAFETY: the hook and the options are initialised and contain their sizes.
     check(unsafe { libbpf_sys::bpf_tc_attach(hook, &raw mut opts) })?;
     Ok((opts.handle, opts.priority, opts.prog_id))
 }
 
 impl Drop for Filter {
     fn drop(&mut self) {
-        // Nobody is left to hear of a failure, and a filter that is gone already is none.
-        let _ = self.qdisc.guard().remove(self.at);
+        // `drop` cannot report an error.
+        let _ = self.qdisc.guard().remove(self.location);
     }
 }

@@ -12,22 +12,23 @@ const XDP_FLAGS_DRV_MODE: u32 = 1 << 2;
 /// In front of all others (BPF_F_BEFORE without a reference).
 const BPF_F_BEFORE: u32 = 1 << 3;
 
-/// A program's place on a hook; dropping it takes the program off.
+/// An attached program. Dropping the link detaches it.
 pub(crate) struct Link(OwnedFd);
 
 impl Link {
-    /// A link whose interface is gone, or that was detached, belongs to none.
-    pub(super) fn is_gone(&self) -> bool {
+    /// A link reports index 0 once it has been detached or its interface has been deleted.
+    pub(super) fn is_detached(&self) -> bool {
         let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", self.0.as_raw_fd()));
-        let of_none = |line: &str| line.strip_prefix("ifindex:").is_some_and(|index| index.trim() == "0");
-        info.is_ok_and(|info| info.lines().any(of_none))
+        let has_no_interface =
+            |line: &str| line.strip_prefix("ifindex:").is_some_and(|index| index.trim() == "0");
+        info.is_ok_and(|info| info.lines().any(has_no_interface))
     }
 }
 
 impl Drop for Link {
     fn drop(&mut self) {
-        // Closing would do, but not at once where a child that was just forked holds the descriptor too.
-        // Kernels that cannot detach a link of this kind do it on close.
+        // Closing alone would leave the program attached while a newly forked child has the descriptor.
+        // Kernels that cannot detach this kind of link do so on close.
         // SAFETY: takes the descriptor of a link.
         let _ = unsafe { libbpf_sys::bpf_link_detach(self.0.as_raw_fd()) };
     }
@@ -42,13 +43,13 @@ fn create(program: BorrowedFd<'_>, ifindex: u32, kind: u32, flags: u32) -> io::R
     // SAFETY: a valid program descriptor and options of the size that they state.
     let fd =
         unsafe { libbpf_sys::bpf_link_create(program.as_raw_fd(), ifindex as i32, kind, &raw const opts) };
-    // SAFETY: a descriptor that was just made and that nobody else owns.
+    // SAFETY: the descriptor is new and has no other owner.
     unsafe { owned_fd(fd) }.map(Link)
 }
 
-/// tcx link. At egress it is first in line: a program in front that ends the line would let carriers leave as
-/// they are, and those behind still see every copy. At ingress it is last of the tcx programs; clsact's filters and the firewall
-/// come after all of them.
+/// Attaches with tcx. At egress the program runs first, because an earlier program that ends the chain would
+/// let broadcast templates escape. Later programs still see every copy. At ingress it runs after the other
+/// tcx programs, but before clsact filters and the firewall.
 pub(super) fn tcx(program: BorrowedFd<'_>, ifindex: u32, direction: Direction) -> io::Result<Link> {
     let (kind, flags) = match direction {
         Direction::Ingress => (libbpf_sys::BPF_TCX_INGRESS, 0),
@@ -57,7 +58,7 @@ pub(super) fn tcx(program: BorrowedFd<'_>, ifindex: u32, direction: Direction) -
     create(program, ifindex, kind, flags)
 }
 
-/// XDP link in the given mode; there is one XDP program an interface.
+/// Attaches with XDP. An interface can have only one XDP program.
 pub(super) fn xdp(program: BorrowedFd<'_>, ifindex: u32, generic: bool) -> io::Result<Link> {
     let flags = if generic { XDP_FLAGS_SKB_MODE } else { XDP_FLAGS_DRV_MODE };
     create(program, ifindex, libbpf_sys::BPF_XDP, flags)

@@ -1,8 +1,7 @@
-//! Putting a program on a hook and taking it off again: one mechanism a file, one guard for all.
+//! Attaches programs to TC and XDP hooks.
 //!
-//! Links (tcx, XDP) belong to a descriptor, so they go away however the process dies. A clsact filter stays
-//! behind then until its guard removes it, a process of its own; if that is killed, too, rule F2's lease makes the
-//! filter harmless and `elecctl detach` removes it.
+//! A link (tcx, XDP) belongs to a descriptor, so it ends with its process. A clsact filter outlives its
+//! process, and needs a [`guard`] to remove it.
 
 mod clsact;
 mod guard;
@@ -17,23 +16,23 @@ use crate::config::TcMechanism;
 use crate::error::{Error, Result};
 use crate::net::Direction;
 
-/// A program on its hook; dropping it takes the program off.
+/// An attached program. Dropping this value detaches it.
 pub(crate) enum Attached {
     Link(link::Link),
     Filter(clsact::Filter),
 }
 
 impl Attached {
-    /// Whether somebody else took it off. It needs no privileges to know.
-    pub(crate) fn is_gone(&self) -> bool {
+    /// Returns whether the program was detached externally. Needs no privileges.
+    pub(crate) fn is_detached(&self) -> bool {
         match self {
-            Self::Link(link) => link.is_gone(),
-            Self::Filter(filter) => filter.is_gone(),
+            Self::Link(link) => link.is_detached(),
+            Self::Filter(filter) => filter.is_detached(),
         }
     }
 }
 
-/// Attaches a TC program to an interface, behind whoever is there already.
+/// Attaches a TC program to an interface, alongside any existing programs.
 pub(crate) fn tc(
     program: BorrowedFd<'_>,
     ifindex: u32,
@@ -45,15 +44,15 @@ pub(crate) fn tc(
             Ok(fd) => return Ok(Attached::Link(fd)),
             // EINVAL: an attach type that this kernel does not know.
             Err(e) if mechanism == TcMechanism::Auto && e.raw_os_error() == Some(libc::EINVAL) => {}
-            Err(e) => return Err(failed("attach to tcx", &e)),
+            Err(e) => return Err(attach_error("attach to tcx", &e)),
         }
     }
     clsact::Filter::attach(program, ifindex, direction)
         .map(Attached::Filter)
-        .map_err(|e| failed("attach to clsact", &e))
+        .map_err(|e| attach_error("attach to clsact", &e))
 }
 
-/// Attaches an XDP program. A program that is there already is left alone: that is an error.
+/// Attaches an XDP program. Fails if the interface already has one.
 pub(crate) fn xdp(program: BorrowedFd<'_>, ifindex: u32, generic: bool) -> Result<Attached> {
     link::xdp(program, ifindex, generic).map(Attached::Link).map_err(|e| match e.raw_os_error() {
         Some(libc::EBUSY | libc::EEXIST) => Error::Kernel {
@@ -61,11 +60,11 @@ pub(crate) fn xdp(program: BorrowedFd<'_>, ifindex: u32, generic: bool) -> Resul
             reason: "another XDP program is already attached to this interface".into(),
             hint: "use the hook `tc`, which can share the interface".into(),
         },
-        _ => failed(if generic { "attach to generic XDP" } else { "attach to native XDP" }, &e),
+        _ => attach_error(if generic { "attach to generic XDP" } else { "attach to native XDP" }, &e),
     })
 }
 
-fn failed(what: &str, error: &std::io::Error) -> Error {
+fn attach_error(what: &str, error: &std::io::Error) -> Error {
     let hint = match error.raw_os_error() {
         Some(libc::EPERM) => "attaching needs CAP_NET_ADMIN and CAP_BPF: run as root",
         Some(libc::EOPNOTSUPP) => "the driver does not support this hook: use the hook `tc`",

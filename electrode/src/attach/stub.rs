@@ -1,4 +1,4 @@
-//! The other end of a veth: an XDP program that passes everything.
+//! An XDP program that passes every packet, for the peer end of a veth pair.
 
 use std::os::fd::AsFd;
 

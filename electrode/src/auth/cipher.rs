@@ -33,7 +33,7 @@ impl Nonce {
     fn first() -> Self {
         let mut nonce = Self::default();
         #[cfg(test)]
-        if super::plant::Plant::FixedSalt.is_active() {
+        if super::planted_bug::Plant::FixedSalt.is_active() {
             return nonce;
         }
         getrandom::fill(&mut nonce.salt).expect("the operating system provides random bytes");
@@ -45,7 +45,7 @@ impl Nonce {
     }
 }
 
-/// What accompanies a ciphertext.
+/// The nonce and authentication tag of a ciphertext.
 #[derive(FromBytes, IntoBytes, Immutable)]
 #[repr(C)]
 struct Envelope {
@@ -164,7 +164,7 @@ impl Position {
 mod tests {
     use std::collections::HashSet;
 
-    use super::super::plant::Plant;
+    use super::super::planted_bug::Plant;
     use super::*;
     use crate::types::ReplicaSet;
     use crate::wire::Origin;

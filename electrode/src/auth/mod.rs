@@ -1,26 +1,23 @@
-//! Authentication with a pre-shared key of the group (F4): the keys, and what they change.
+//! Authentication and encryption with a group's pre-shared key (F4).
 //!
-//! Without keys a member is known by its address and port alone, which is as good as the network that carries
-//! them. With keys every datagram that a member sends to members carries a tag over its header and payload
-//! ([`tag`]), and nothing is believed of a datagram in a member's name before its tag is right: neither in the
-//! kernel programs nor here. What a client sends carries none, unless clients need a key, too
-//! ([`EndpointConfig::client_keys`](crate::config::EndpointConfig::client_keys)).
+//! Without keys, a member is identified only by its address and port, so the network must be trusted. With
+//! keys, every datagram between members carries a [`tag`] over its header and payload. The kernel programs
+//! and user space both verify the tag before they act on a datagram. Clients' datagrams carry a tag only if
+//! [`EndpointConfig::client_keys`](crate::config::EndpointConfig::client_keys) is set.
 //!
-//! Three things go together in this:
+//! - All members share one key, so a tag proves only that *some member* sent the datagram.
+//!   Members are trusted not to impersonate each other.
+//! - The tag covers `targets`, and a receiver requires its own bit there.
+//!   A datagram thus cannot be replayed to a different member.
+//! - Tags do not expire. A replayed datagram is recognised by its view, op, leader epoch and incarnation.
+//!   It changes no state and does not count as a heartbeat (U9).
 //!
-//! - The tag says that *some member* made the datagram, for it is one key for all. Who it was is what the
-//!   header says, as far as members do not lie about each other; the protocols above trust members anyway.
-//! - The tag covers `targets`, and a receiver wants its own bit there: a datagram for one member is worth
-//!   nothing at another, an ack nothing but at the leader that it answers.
-//! - An old datagram has a right tag for ever. View, op, leader epoch and incarnation tell what it is worth:
-//!   it is a duplicate, which changes nothing and counts as no sign of life (U9).
+//! Members must agree on whether the group has keys ([`config_hash`]).
 //!
-//! Whether a group has keys is part of what its members must agree on ([`config_hash`]).
+//! # Key rotation
 //!
-//! # Changing the key without a pause
-//!
-//! There is room for two keys, one with an even and one with an odd id, so a bit in the header tells which.
-//! Each step must have reached every member before the next begins:
+//! An endpoint holds up to two keys, one with an even and one with an odd ID. A bit in the header selects the
+//! key. Complete each step on every member before starting the next:
 //!
 //! | step | [`crate::Endpoint::set_keys`] | sent with | accepted |
 //! |---|---|---|---|
@@ -40,7 +37,7 @@
 
 pub(crate) mod cipher;
 #[cfg(test)]
-pub(crate) mod plant;
+pub(crate) mod planted_bug;
 pub mod tag;
 
 use std::fmt;
@@ -52,16 +49,15 @@ use zeroize::Zeroizing;
 pub use self::cipher::{Cipher, PREPARE_OVERHEAD_BYTES};
 use crate::error::{Error, Result};
 
-/// Bytes of a secret.
+/// Length of a secret.
 pub const SECRET_BYTES: usize = 16;
 
-/// One key: a number that all members know it by, and a secret. `Debug` shows the number only; the secret is
-/// wiped from memory with the last copy of the key.
+/// A secret with its ID. `Debug` prints only the ID, and the secret is zeroed on drop.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key {
     id: u32,
     secret: Zeroizing<[u8; SECRET_BYTES]>,
-    /// What tags are made with. A key that encrypts derives it, so that a member that expects plaintext accepts no ciphertext.
+    /// The secret for tags. A key that encrypts derives it, so that a member that expects plaintext accepts no ciphertext.
     tag_secret: Zeroizing<[u8; SECRET_BYTES]>,
     encrypts: bool,
 }
@@ -79,8 +75,11 @@ fn derive(secret: &[u8; SECRET_BYTES], label: &str) -> Zeroizing<[u8; SECRET_BYT
 }
 
 impl Key {
-    /// Key number `id`. The secret should come from a random source; all zeros, which is what an unread buffer
-    /// holds, is refused.
+    /// Creates a key from a random secret.
+    ///
+    /// # Errors
+    ///
+    /// If the secret is all zeros, which suggests a buffer that was never filled.
     pub fn new(id: u32, secret: [u8; SECRET_BYTES]) -> Result<Self> {
         let secret = Zeroizing::new(secret);
         if *secret == [0; SECRET_BYTES] {
@@ -98,13 +97,12 @@ impl Key {
         Self { tag_secret: derive(&self.secret, "encrypt"), encrypts: true, ..self }
     }
 
-    /// Whether this key encrypts.
+    /// Returns whether this key encrypts.
     pub fn encrypts(&self) -> bool {
         self.encrypts
     }
 
-    /// The key of the same number by which clients of the group are known. It follows from this one, and nothing of this one follows
-    /// from it: who has it cannot speak for a member.
+    /// Derives the clients' key, which has the same ID. The derivation is one-way, so a client cannot impersonate a member.
     #[must_use]
     pub fn for_clients(&self) -> Self {
         let secret = derive(&self.secret, "client");
@@ -112,22 +110,22 @@ impl Key {
         if self.encrypts { key.with_encryption() } else { key }
     }
 
-    /// The secret, to be written into a file that nobody else may read.
+    /// Returns the secret, for writing to a key file.
     pub fn secret(&self) -> &Zeroizing<[u8; SECRET_BYTES]> {
         &self.secret
     }
 
-    /// Its number.
+    /// Returns the key's ID.
     pub fn id(&self) -> u32 {
         self.id
     }
 
-    /// Which of the two places it takes, 0 or 1: all that the header says of it.
+    /// Returns the key's slot, 0 or 1, which identifies it in the header.
     pub fn slot(&self) -> usize {
         (self.id & 1) as usize
     }
 
-    /// The secret as the programs have it.
+    /// Returns the secret in the format of the BPF map.
     #[cfg(ebpf)]
     pub(crate) fn words(&self) -> [u64; 2] {
         let (words, _) = self.tag_secret.as_chunks::<8>();
@@ -147,70 +145,75 @@ impl fmt::Debug for Key {
     }
 }
 
-/// The keys that a member holds: one that it sends with, and perhaps a second one that it accepts too.
+/// A member's keys: one for sending, and optionally a second one that is also accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keys {
-    sends: Key,
-    accepts: Option<Key>,
+    sending: Key,
+    secondary: Option<Key>,
 }
 
 impl Keys {
-    /// Sends with `key`, and accepts it.
+    /// Creates a set that sends with `key` and accepts only `key`.
     pub fn new(key: Key) -> Self {
-        Self { sends: key, accepts: None }
+        Self { sending: key, secondary: None }
     }
 
-    /// Accepts `key` as well. One of the two has an even id and the other an odd one, for the header has a bit
-    /// to tell them apart.
+    /// Accepts `key` as well.
+    ///
+    /// # Errors
+    ///
+    /// If both IDs are even or both are odd. The header has only one bit to select the key.
     pub fn with(self, key: Key) -> Result<Self> {
-        if key.slot() == self.sends.slot() {
+        if key.slot() == self.sending.slot() {
             return Err(Error::Config(format!(
                 "keys {} and {} conflict: one active key must have an even ID and the other an odd ID; \
                  number keys consecutively",
-                self.sends.id, key.id
+                self.sending.id, key.id
             )));
         }
-        Ok(Self { accepts: Some(key), ..self })
+        Ok(Self { secondary: Some(key), ..self })
     }
 
-    /// [`Key::for_clients`], of both.
+    /// Applies [`Key::for_clients`] to both keys.
     #[must_use]
     pub fn for_clients(&self) -> Self {
-        Self { sends: self.sends.for_clients(), accepts: self.accepts.as_ref().map(Key::for_clients) }
+        Self { sending: self.sending.for_clients(), secondary: self.secondary.as_ref().map(Key::for_clients) }
     }
 
-    /// The key that datagrams leave with.
+    /// Returns the sending key.
     pub fn sends_with(&self) -> &Key {
-        &self.sends
+        &self.sending
     }
 
-    /// Whether either key encrypts.
+    /// Returns whether either key encrypts.
     pub fn any_encrypts(&self) -> bool {
-        self.sends.encrypts || self.accepts.as_ref().is_some_and(Key::encrypts)
+        self.sending.encrypts || self.secondary.as_ref().is_some_and(Key::encrypts)
     }
 
-    /// Both keys, by their places.
+    /// Returns both keys, indexed by slot.
     pub fn slots(&self) -> [Option<Key>; 2] {
         [0, 1].map(|slot| self.in_slot(slot).cloned())
     }
 
-    /// The key in a place, 0 or 1.
+    /// Returns the key in slot 0 or 1.
     pub fn in_slot(&self, slot: usize) -> Option<&Key> {
-        [Some(&self.sends), self.accepts.as_ref()].into_iter().flatten().find(|key| key.slot() == slot)
+        [Some(&self.sending), self.secondary.as_ref()].into_iter().flatten().find(|key| key.slot() == slot)
     }
 }
 
-/// What goes into the configuration hash of a group with keys.
+/// XORed into the configuration hash of a group with keys.
 const AUTHENTICATED: u64 = u64::from_le_bytes(*b"siphash!");
 
-/// The configuration hash as it is on the wire: members with and without keys are of different
-/// configurations, so a group that got its keys by half says so ([`crate::Event::Misconfigured`]). The endpoint
-/// does this by itself; clients, who hold no key, must know whether the group has one.
+/// Returns the configuration hash as sent on the wire.
+///
+/// It depends on `with_keys`, so a group in which only some members have keys reports
+/// [`crate::Event::Misconfigured`]. The endpoint calls this itself. Clients must call it even if they hold no
+/// key.
 pub fn config_hash(config_hash: u64, with_keys: bool) -> u64 {
     if with_keys { config_hash ^ AUTHENTICATED } else { config_hash }
 }
 
-/// Whether two hashes on the wire differ in nothing but that one side has keys.
+/// Returns whether two wire hashes differ only because one side has keys.
 pub fn differ_by_keys(a: u64, b: u64) -> bool {
     a ^ b == AUTHENTICATED
 }
@@ -232,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_of_clients_is_another_one() {
+    fn client_key_differs_from_member_key() {
         let clients = key(7).for_clients();
         assert_eq!((clients.id(), &clients), (7, &key(7).for_clients()));
         assert!(clients != key(7) && clients != clients.for_clients());
@@ -251,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unread_secret_is_refused() {
+    fn zero_secret_is_rejected() {
         assert!(Key::new(1, [0; SECRET_BYTES]).unwrap_err().to_string().contains("key 1"));
     }
 

@@ -1,9 +1,8 @@
-//! The tag: SipHash-2-4 over the header without its last field, then the payload.
+//! The authentication tag: SipHash-2-4 over the header, except its last field, and the payload.
 //!
-//! 2-4 and not the cheaper 1-3, for this is a message authentication code against somebody who tries; 1-3 is made
-//! for hash tables. 64 bits cannot be guessed at the rate of any network: a billion guesses a second take three
-//! hundred years for an even chance, and each is counted. The kernel programs compute the same
-//! (`bpf/src/auth.h`).
+//! The cheaper SipHash-1-3 is meant for hash tables, not for message authentication. 64 bits are enough: at a
+//! billion guesses per second, an even chance of a forgery takes 300 years, and every failure is counted.
+//! `bpf/src/auth.h` computes the same tag.
 
 use std::hash::Hasher;
 use std::mem::offset_of;
@@ -15,11 +14,11 @@ use super::{Key, Keys};
 use crate::abi::{Header, Kind, Verdict};
 use crate::types::{ReplicaId, ReplicaSet};
 
-/// Bytes of the header that the tag covers: all but itself.
+/// Length of the header without the tag.
 pub const COVERED_BYTES: usize = offset_of!(Header, auth_tag);
 
 impl Key {
-    /// The tag of a datagram. What `auth_tag` says does not matter.
+    /// Computes the tag of a datagram, ignoring `header.auth_tag`.
     pub fn tag(&self, header: &Header, payload: &[u8]) -> u64 {
         let mut hasher = SipHasher24::new_with_key(&self.tag_secret);
         hasher.write(&header.as_bytes()[..COVERED_BYTES]);
@@ -27,7 +26,7 @@ impl Key {
         hasher.finish()
     }
 
-    /// Makes the tag of a header: notes which key it is, then computes.
+    /// Writes the key slot and the tag to `header`.
     pub fn seal(&self, header: &mut Header, payload: &[u8]) {
         header.set_key_slot(self.slot());
         header.auth_tag = self.tag(header, payload).into();
@@ -35,30 +34,28 @@ impl Key {
 }
 
 impl Keys {
-    /// Puts a tag on a datagram that is about to leave. Only members can check one: what goes to none has none.
+    /// Tags an outgoing datagram, unless it is a message to a non-member, who could not verify the tag.
     pub fn seal(&self, datagram: &mut [u8]) {
         let Ok((header, payload)) = Header::mut_from_prefix(datagram) else { return };
         if header.kind() != Some(Kind::Message) || header.targets.get() != 0 {
-            // What fills a Prepare up is no part of it.
+            // The tag does not cover a Prepare's padding.
             let bytes = payload.len().min(header.payload_bytes.get().into());
             self.sends_with().seal(header, &payload[..bytes]);
         }
     }
 
-    /// F4: whether a datagram in a member's name is to be believed at `me`: it is meant for us, its key is one
-    /// that we accept, and its tag is right. Holds nothing up that comes from clients; who they are is not
-    /// known by a tag.
+    /// Verifies a member's datagram (F4): it must target `me`, use an accepted key and carry a valid tag.
     pub fn admit(&self, me: ReplicaId, header: &Header, payload: &[u8]) -> Result<(), Verdict> {
         admit(me, header, payload, |slot| self.in_slot(slot)).map(|_| ())
     }
 
-    /// The same for a client, whose datagrams name no member: these are the keys of clients ([`Keys::for_clients`]).
+    /// Verifies a client's datagram, which has no targets. Call this on the result of [`Keys::for_clients`].
     pub fn admit_client(&self, header: &Header, payload: &[u8]) -> Result<(), Verdict> {
         check(self.in_slot(header.key_slot()), header, payload).map(|_| ())
     }
 }
 
-/// [`Keys::admit`] on whatever holds keys: the one that the datagram was made with.
+/// Like [`Keys::admit`], but looks the key up through a closure, and returns it.
 pub fn admit<'k>(
     me: ReplicaId,
     header: &Header,
@@ -73,7 +70,7 @@ pub fn admit<'k>(
 
 fn check<'k>(key: Option<&'k Key>, header: &Header, payload: &[u8]) -> Result<&'k Key, Verdict> {
     let key = key.ok_or(Verdict::DropKey)?;
-    // Two words are compared in one instruction: no byte-wise comparison that would tell how much was right.
+    // Comparing two words takes constant time.
     if key.tag(header, payload) == header.auth_tag.get() { Ok(key) } else { Err(Verdict::DropTag) }
 }
 
@@ -110,8 +107,7 @@ mod tests {
         keys.admit(ME, header, payload)
     }
 
-    /// The first and some of the 64 vectors of the reference implementation (key 00 to 0f, message 00, 01, ... of
-    /// that many bytes); the one of 15 bytes is in the paper's appendix A.
+    /// Uses test vectors of the reference implementation: key 00 to 0f, and message 00, 01, ... of the given length.
     #[test]
     fn the_function_is_siphash_2_4() {
         let secret: [u8; SECRET_BYTES] = std::array::from_fn(|i| i as u8);
@@ -130,7 +126,6 @@ mod tests {
         (63, [0x72, 0x45, 0x06, 0xeb, 0x4c, 0x32, 0x8a, 0x95]),
     ];
 
-    /// Header and payload are one message, however it is cut into calls.
     #[test]
     fn the_tag_is_over_header_and_payload() {
         let key = key(0);
@@ -141,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn either_key_is_accepted_and_no_third() {
+    fn only_configured_keys_are_accepted() {
         let both = Keys::new(key(4)).with(key(5)).unwrap();
         for sender in [Keys::new(key(4)), Keys::new(key(5))] {
             let mut datagram = prepare(2, b"x");
@@ -165,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_datagram_for_others_is_not_for_us() {
+    fn datagram_for_other_targets_is_rejected() {
         let keys = Keys::new(key(4));
         let mut datagram = prepare(0b101, b"x");
         keys.seal(&mut datagram);
@@ -178,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_to_no_member_has_no_tag() {
+    fn message_to_non_member_has_no_tag() {
         let keys = Keys::new(key(5));
         let origin = Origin { group: 7, config_hash: 9, sender: Some(ReplicaId(0)), incarnation: 3 };
         let before = origin.message(View(0), ReplicaSet::EMPTY, 0);
@@ -188,9 +183,8 @@ mod tests {
     }
 
     proptest! {
-        /// Any change of any byte is noticed.
         #[test]
-        fn no_byte_can_be_changed(at in 0usize..110, flip in 1u8.., odd: bool) {
+        fn any_modified_byte_is_detected(at in 0usize..110, flip in 1u8.., odd: bool) {
             let keys = Keys::new(key(4 + u32::from(odd)));
             let mut datagram = prepare(2, &[0x5a; 30]);
             keys.seal(&mut datagram);

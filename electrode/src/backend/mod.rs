@@ -1,7 +1,6 @@
-//! Two ways to run the fast path under one trait: in the kernel ([`ebpf`]), or not at all ([`udp`]).
+//! The [`FastPath`] trait and its implementations: [`ebpf`] offloads to the kernel, and [`udp`] offloads nothing.
 //!
-//! The endpoint holds the user-space half of every rule (follower.rs, leader.rs) and works without any
-//! help; a fast path takes packets off it. `udp` takes none.
+//! The endpoint implements the whole protocol in user space. A fast path only handles some of the packets before they reach it.
 
 #[cfg(ebpf)]
 pub(crate) mod ebpf;
@@ -16,43 +15,43 @@ use std::os::fd::BorrowedFd;
 use std::path::Path;
 
 use crate::abi::Verdict;
-use crate::answers::{Answer, Caller};
 use crate::auth::Keys;
 use crate::auth::cipher::Position;
 use crate::error::Result;
 use crate::net::Interface;
+use crate::read_cache::{CacheEntry, ClientHash};
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use crate::words::GateState;
 
-/// How the gate is opened (U6).
+/// Parameters for opening the gate (U6).
 #[derive(Copy, Clone, Debug)]
 #[cfg_attr(
     not(any(ebpf, feature = "simulation", test)),
-    expect(dead_code, reason = "sockets need nothing of it")
+    expect(dead_code, reason = "unused by the UDP backend")
 )]
 pub struct Opening {
-    /// As what.
+    /// The new state.
     pub state: GateState,
-    /// Number of this opening.
+    /// The new epoch.
     pub epoch: Epoch,
-    /// In which view.
+    /// The current view.
     pub view: View,
-    /// Its leader.
+    /// The view's leader.
     pub leader: ReplicaId,
     /// Last op that user space holds: the kernel's tail.
     pub tail: OpNumber,
-    /// Anything but the tail differs from the opening before: configuration and rounds are written anew.
+    /// Whether more than the tail has changed, so that the configuration and rounds must be reset.
     pub fresh: bool,
-    /// What has been heard of the leader.
-    pub heard: Heard,
+    /// The leader's progress so far.
+    pub heard: LeaderProgress,
 }
 
-/// U9: how far the leader of a view has been heard: what is not beyond it is no sign of life.
+/// The highest numbers received from a view's leader. Only a packet that exceeds them counts as a heartbeat (U9).
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
-pub struct Heard {
-    /// Highest op that it has prepared.
+pub struct LeaderProgress {
+    /// The highest op in a Prepare.
     pub op: OpNumber,
-    /// Highest count of its Commits.
+    /// The highest sequence number in a Commit.
     pub count: u64,
 }
 
@@ -67,7 +66,7 @@ pub struct Logged<'a> {
     pub last: OpNumber,
     /// Round tag, for an ack by the caller.
     pub round_tag: u64,
-    /// Leader epoch, likewise.
+    /// Leader epoch, for an ack by the caller.
     pub leader_epoch: Epoch,
     /// The batch.
     pub payload: &'a [u8],
@@ -83,24 +82,24 @@ impl Logged<'_> {
 #[derive(Copy, Clone, Debug)]
 #[cfg_attr(
     not(any(ebpf, feature = "simulation", test)),
-    expect(dead_code, reason = "sockets need nothing of it")
+    expect(dead_code, reason = "unused by the UDP backend")
 )]
 pub struct RoundSlot {
-    /// The leader's opening.
+    /// The leader's epoch.
     pub epoch: Epoch,
-    /// Its view.
+    /// The leader's view.
     pub view: View,
     /// Last op of the round.
     pub op: OpNumber,
     /// The caller's tag.
     pub tag: u64,
-    /// Whose votes count.
+    /// The peers whose acks count.
     pub voters: ReplicaSet,
-    /// How many complete it.
+    /// The number of acks that completes the round.
     pub threshold: u32,
 }
 
-/// What to be woken for; nothing by default.
+/// The conditions that wake user space. The default is none.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wake {
     /// When this op, or a later one, is logged.
@@ -111,152 +110,150 @@ pub struct Wake {
     pub on_quorum: bool,
 }
 
-/// Programs that were gone.
+/// The result of an attempt to reattach the programs.
 #[derive(Clone, Debug)]
 pub struct Reattached {
-    /// Why, and what becomes of it.
+    /// A description of the cause and the outcome.
     pub reason: String,
-    /// Where they are now, if they could be attached again.
+    /// The programs' new interface, or `None` if reattaching failed.
     pub to: Option<Interface>,
 }
 
-/// L14: the answers that the kernel gives by itself, place by place.
-pub trait Answering {
-    /// How many places there are, a power of two.
-    fn places(&self) -> u32;
+/// The slots of the kernel read cache (L14).
+pub trait CacheTable {
+    /// Returns the number of slots, a power of two.
+    fn slots(&self) -> u32;
 
-    /// What the hashes of questions and callers begin with.
+    /// Returns the seed for hashing queries and client addresses.
     fn seed(&self) -> u64;
 
-    /// Puts an answer in a place, over whatever was there: no program reads half of either.
-    fn write(&mut self, place: u32, answer: &Answer);
+    /// Overwrites a slot. Programs never see a torn entry.
+    fn write(&mut self, slot: u32, entry: &CacheEntry);
 
-    /// Empties a place.
-    fn clear(&mut self, place: u32);
+    /// Empties a slot.
+    fn clear(&mut self, slot: u32);
 
-    /// Whether the answer in this place was given since this was asked last.
-    fn take_used(&mut self, place: u32) -> bool;
+    /// Returns whether the slot had a hit since the last call.
+    fn take_used(&mut self, slot: u32) -> bool;
 
-    /// Until when answers are given, on the clock that goes on while the machine sleeps.
+    /// Enables the cache until `ns` on `CLOCK_BOOTTIME`.
     fn allow_until(&mut self, ns: u64);
 
-    /// Whether any answer was given since this was asked last.
-    fn take_answered(&mut self) -> bool;
+    /// Returns whether any slot had a hit since the last call.
+    fn take_hit(&mut self) -> bool;
 
-    /// This caller is known from now on.
-    fn admit(&mut self, caller: Caller);
+    /// Adds a client to the allowlist, or refreshes its entry.
+    fn admit(&mut self, client: ClientHash);
 }
 
-/// What runs the fast path.
+/// The interface between an endpoint and its kernel offloads.
 pub trait FastPath: Send {
-    /// Whether the kernel appends while the gate is in `Follow`; if not, freezing costs nothing.
+    /// Returns whether the kernel appends while the gate is in `Follow`. If not, freezing is free.
     fn appends(&self) -> bool;
 
-    /// Has the kernel's log outlive this process. Where the kernel has none there is nothing to do.
+    /// Pins the kernel log, if there is one, so that it outlives this process.
     fn pin_log(&mut self, _dir: &Path) -> Result<()> {
         Ok(())
     }
 
-    /// U1: ends appends. Idempotent.
+    /// Stops appends (U1). Idempotent.
     fn freeze(&mut self) -> Result<()>;
 
-    /// U2: hands over what was logged after `from` in this epoch, in order; returns the last op.
+    /// Passes this epoch's batches after `from` to `sink`, in order, and returns the last op (U2).
     fn drain(&mut self, from: OpNumber, sink: &mut dyn FnMut(Logged<'_>)) -> OpNumber;
 
-    /// U6: opens a frozen gate.
+    /// Opens a frozen gate (U6).
     fn open(&mut self, opening: &Opening) -> Result<()>;
 
-    /// Tail of the kernel's log in this epoch, 0 where there is none.
+    /// Returns the tail of the kernel log, or 0 if there is no such log.
     fn tail(&self) -> OpNumber;
 
-    /// F6: slots of ops up to here may be reused.
+    /// Allows the slots up to `op` to be reused (F6).
     fn release(&mut self, op: OpNumber);
 
-    /// F8: tells what is durable.
+    /// Marks the ops up to `op` as durable (F8).
     fn durable(&mut self, epoch: Epoch, op: OpNumber);
 
-    /// F2: renews the gate lease where there is one.
+    /// Renews the gate lease, if there is one (F2).
     fn renew_lease(&mut self);
 
-    /// L1: prepares a round's slot, before its Prepare leaves.
+    /// Publishes a round. Call this before sending its Prepare (L1).
     fn begin_round(&mut self, round: &RoundSlot);
 
-    /// Highest op that the kernel saw a peer acknowledge in `epoch`.
+    /// Returns the highest op that the kernel saw a peer acknowledge in `epoch`.
     fn acked(&self, epoch: Epoch, peer: ReplicaId) -> OpNumber;
 
-    /// Votes that the kernel counted in a round.
+    /// Returns the peers whose acks the kernel counted in a round.
     fn votes(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet;
 
-    /// L7: peers that the carrier of this round missed; cleared by reading.
+    /// Returns and clears the peers whose copy of this round's Prepare could not be sent (L7).
     fn take_missed(&mut self, op: OpNumber) -> ReplicaSet;
 
-    /// F10: highest commit number that the kernel saw in `epoch`.
+    /// Returns the highest commit number that the kernel saw in `epoch` (F10).
     fn commit_seen(&self, epoch: Epoch) -> OpNumber;
 
-    /// U9: CLOCK_MONOTONIC nanoseconds of the leader's last packet that the kernel saw and that said something
-    /// new, 0 if none.
+    /// Returns the `CLOCK_MONOTONIC` time of the leader's last packet that was not a duplicate, or 0 (U9).
     fn last_leader_ns(&self) -> u64;
 
-    /// U9: how far the kernel has heard the leader in `epoch`.
-    fn heard(&self, epoch: Epoch) -> Heard;
+    /// Returns the leader's progress as seen by the kernel in `epoch` (U9).
+    fn leader_progress(&self, epoch: Epoch) -> LeaderProgress;
 
-    /// U9: the leader lives another life, which counts its Commits anew; this one it has reached.
-    fn restart_count(&mut self, epoch: Epoch, count: u64);
+    /// Resets the Commit sequence number to `count`, because the leader has restarted (U9).
+    fn reset_commit_seq(&mut self, epoch: Epoch, count: u64);
 
-    /// D4: CLOCK_MONOTONIC nanoseconds from when on programs of an earlier process that worked as this one does can no
-    /// longer acknowledge.
-    fn earlier_life_ends_ns(&self) -> u64 {
+    /// Returns the `CLOCK_MONOTONIC` time after which a previous incarnation's programs cannot acknowledge,
+    /// if they were attached in the same way (D4).
+    fn orphan_expiry_ns(&self) -> u64 {
         0
     }
 
-    /// L2: whose acks count.
+    /// Sets the incarnation of `peer` whose acks count (L2).
     fn expect_incarnation(&mut self, peer: ReplicaId, incarnation: u32);
 
-    /// F4: the keys that are accepted from now on. Called only where there were keys at the opening.
+    /// Replaces the accepted keys (F4). Called only if the endpoint was opened with keys.
     fn set_keys(&mut self, keys: &Keys) -> Result<()>;
 
-    /// Another member has this address from now on.
+    /// Changes a peer's address.
     fn move_member(&mut self, _member: ReplicaId, _to: SocketAddr) {}
 
-    /// Where one packet goes that reaches several peers, if there is such a thing.
-    fn carrier(&self) -> Option<SocketAddr>;
+    /// Returns the destination of broadcast templates, or `None` if only unicast is available.
+    fn template_addr(&self) -> Option<SocketAddr>;
 
-    /// Which of `targets` the carrier reaches now.
+    /// Returns the subset of `targets` that a broadcast template currently reaches.
     fn reached(&self, targets: ReplicaSet) -> ReplicaSet;
 
-    /// Carriers that the program which makes copies of them has met; `None` if there is no such program.
-    fn carriers_met(&self) -> Option<u64>;
+    /// Returns how many broadcast templates reached the egress program, or `None` if there is no such program.
+    fn templates_seen(&self) -> Option<u64>;
 
-    /// The interface at which the egress program is, if there is one.
+    /// Returns the interface of the egress program, if there is one.
     fn egress_ifindex(&self) -> Option<u32> {
         None
     }
 
-    /// Has that program give each KiB of long messages so many nanoseconds.
+    /// Sets the egress program's pacing interval, in nanoseconds per KiB of long messages.
     fn set_pace(&mut self, _kib_ns: u64) {}
 
-    /// Arms the doorbells; the caller looks once more before it sleeps.
+    /// Arms the doorbells. The caller must poll once more before it sleeps.
     fn arm(&mut self, wake: Wake);
 
-    /// Disarms them and takes what rang.
+    /// Disarms the doorbells and discards pending notifications.
     fn disarm(&mut self);
 
-    /// Descriptor that becomes readable when a doorbell rings.
+    /// Returns a descriptor that becomes readable when a doorbell rings.
     fn bell(&self) -> Option<BorrowedFd<'_>>;
 
-    /// How often programs ran, and for how many nanoseconds; 0 where the kernel does not count.
-    fn time_of_programs(&self) -> (u64, u64) {
+    /// Returns the programs' run count and run time in nanoseconds, or zeros if the kernel does not count them.
+    fn run_stats(&self) -> (u64, u64) {
         (0, 0)
     }
 
-    /// Where programs are no more on their interface: attaches them again, to the one that carries the endpoint by now.
-    fn attach_again(&mut self, _find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
+    /// Reattaches the programs if they are no longer on the interface that has the endpoint's address.
+    fn reattach(&mut self, _find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
         None
     }
 
-    /// Whether frames of other VLANs may pass for the endpoint's own: its ingress program is at XDP, which cards give them without
-    /// their tags.
-    fn mistakes_vlans(&self) -> bool {
+    /// Returns whether frames of other VLANs could be accepted, because the NIC strips their tags before XDP runs.
+    fn accepts_foreign_vlans(&self) -> bool {
         false
     }
 
@@ -266,11 +263,11 @@ pub trait FastPath: Send {
         None
     }
 
-    /// L14: the answers that the kernel gives by itself, where it does.
-    fn answering(&mut self) -> Option<&mut dyn Answering> {
+    /// Returns the kernel read cache, if it is enabled (L14).
+    fn read_cache(&mut self) -> Option<&mut dyn CacheTable> {
         None
     }
 
-    /// Verdict counters, all CPUs together.
+    /// Returns the verdict counters, summed over all CPUs.
     fn verdicts(&self) -> Result<Vec<(Verdict, u64)>>;
 }

@@ -1,14 +1,13 @@
-//! User space's half of the memory that running kernel programs share: freeze, drain, open, rounds, recount's words.
+//! The user-space side of the shared-memory protocols for the gate, log, rounds and doorbells.
 //!
-//! Everything that rests on memory order is here, apart from how the memory is reached: [`Memory`] is the mapped maps
-//! ([`super::ebpf`]) and, in tests, a memory that may return every value which the orders allow
-//! (`super::weak_memory`). What the programs promise in return stands in `bpf/src/words.h`: loads acquire, swaps
-//! are full barriers.
+//! All code that depends on memory ordering is here. It is generic over [`Memory`], which is implemented by
+//! the BPF maps ([`super::ebpf`]) and by a loom model (`super::weak_memory`). In the programs, loads acquire
+//! and every CAS is a full barrier (`bpf/src/words.h`).
 
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::{Heard, Logged, Opening, RoundSlot, Wake};
+use super::{LeaderProgress, Logged, Opening, RoundSlot, Wake};
 use crate::abi;
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use crate::words::{self, GateState, GateWord};
@@ -21,8 +20,8 @@ const STATE: u64 = 0b11 << abi::STATE_SHIFT;
 pub(crate) trait Word {
     fn load(&self, order: Ordering) -> u64;
     fn store(&self, value: u64, order: Ordering);
-    /// `Err` is the word that was found instead of `expected`. Acquires and, if it swaps, releases.
-    fn swap(&self, expected: u64, new: u64) -> Result<u64, u64>;
+    /// Acquires and, on success, releases. `Err` holds the actual value.
+    fn cas(&self, expected: u64, new: u64) -> Result<u64, u64>;
     /// Acquires and releases.
     fn and(&self, mask: u64);
 }
@@ -36,7 +35,7 @@ impl Word for AtomicU64 {
         Self::store(self, value, order);
     }
 
-    fn swap(&self, expected: u64, new: u64) -> Result<u64, u64> {
+    fn cas(&self, expected: u64, new: u64) -> Result<u64, u64> {
         self.compare_exchange(expected, new, AcqRel, Acquire)
     }
 
@@ -45,19 +44,19 @@ impl Word for AtomicU64 {
     }
 }
 
-/// Which word.
+/// Identifies a shared word.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub(crate) enum At {
+pub(crate) enum WordId {
     Gate,
     Released,
     Durable,
     Commit,
-    HeardOp,
-    HeardCount,
+    LeaderOp,
+    LeaderSeq,
     RingAtOp,
     RingAtCommit,
     RingOnQuorum,
-    /// A peer's cumulative maximum (L2).
+    /// A peer's match index (L2).
     Acked(ReplicaId),
     /// The vote word of the round that ends with this op.
     Vote(OpNumber),
@@ -69,73 +68,74 @@ pub(crate) struct Slot<'a> {
     pub batch: Logged<'a>,
 }
 
-/// The gate, and the log behind it.
+/// The gate and the kernel log.
 pub(crate) trait Log {
     type Word: Word;
 
-    fn word(&self, at: At) -> &Self::Word;
+    fn word(&self, id: WordId) -> &Self::Word;
 
-    /// The slot of the batch that begins with `first`. The caller has seen it published (at or below the tail of a
-    /// gate word that it acquired) and not released it, so no program writes it (F6).
+    /// Reads the slot of the batch that starts at `first`. The batch must be published (at or below the tail
+    /// of an acquired gate word) and not yet released, so that no program writes it (F6).
     fn slot<R>(&self, first: OpNumber, read: impl FnOnce(Slot<'_>) -> R) -> R;
 
-    /// Sequentially consistent.
+    /// Issues a sequentially consistent fence.
     fn fence(&self);
 }
 
-/// What one endpoint shares with its programs.
+/// All memory that an endpoint shares with its programs.
 pub(crate) trait Memory: Log {
-    /// Writes what stands behind a round's vote word, which is invalid.
-    fn describe(&self, round: &RoundSlot);
+    /// Writes the round's other fields. Its vote word must be invalid.
+    fn write_round(&self, round: &RoundSlot);
 
-    /// Quorum rounds.
+    /// Returns the number of round slots.
     fn window(&self) -> u32;
 
     /// Writes view, leader and members. The gate is frozen (F0).
     fn configure(&self, view: View, leader: ReplicaId);
 
-    /// How many members there are.
+    /// Returns the number of members.
     fn members(&self) -> usize;
 }
 
-/// L14: writes what programs read at any time: an odd version, or another one after reading, tells them that they have half of it.
-pub(crate) fn rewrite(version: &impl Word, fence: impl FnOnce(), write: impl FnOnce()) {
+/// Calls `write` under a seqlock. A reader that sees an odd or changed version discards what it read (L14).
+pub(crate) fn seqlock_write(version: &impl Word, fence: impl FnOnce(), write: impl FnOnce()) {
     let before = version.load(Relaxed);
     version.store(before + 1, Relaxed);
-    // Nothing of what follows may be seen before that.
+    // The odd version must be visible before the data changes.
     fence();
     write();
     version.store(before + 2, Release);
 }
 
-/// The gate word. What was published before it may be read.
+/// Loads the gate word with acquire ordering, so that published slots may be read.
 pub(crate) fn gate(memory: &impl Log) -> GateWord {
-    GateWord::unpack(memory.word(At::Gate).load(Acquire))
+    GateWord::unpack(memory.word(WordId::Gate).load(Acquire))
 }
 
-/// U1: from here on no program's swap succeeds. Busy bit, epoch and tail stay.
+/// Clears the state, so that no program's CAS can succeed (U1). Keeps the busy bit, epoch and tail.
 pub(crate) fn freeze(memory: &impl Log) {
-    memory.word(At::Gate).and(!STATE);
-    // F0: what is written under the frozen gate must not be seen before the freeze, or a program that met the next
-    // configuration could look at the gate again and find it as it was. The AND alone orders what came before it.
+    memory.word(WordId::Gate).and(!STATE);
+    // F0: later writes must not become visible before the freeze. Otherwise a program could see the next
+    // configuration, recheck the gate and find it unchanged. The AND orders only earlier accesses.
     memory.fence();
 }
 
-/// U2: hands over what was logged after `from` in this epoch; returns the last op.
+/// Passes this epoch's batches after `from` to `sink`, and returns the last op (U2).
 ///
 /// # Panics
-/// If the log is not what the gate says: epoch and contiguity are verified, not assumed. A mismatch is a bug in the
-/// programs, and an op that was not read is not held.
+/// If a slot has the wrong epoch or leaves a gap. That is a bug in the programs, and continuing would lose an acknowledged op.
 pub(crate) fn drain(memory: &impl Log, from: OpNumber, sink: &mut dyn FnMut(Logged<'_>)) -> OpNumber {
     let gate = gate(memory);
-    let mut at = from;
-    while at < gate.op {
-        at = memory.slot(at.next(), |slot| {
+    let mut drained = from;
+    while drained < gate.op {
+        drained = memory.slot(drained.next(), |slot| {
             let Slot { epoch, batch } = slot;
             assert!(
-                epoch == u64::from(gate.epoch.0) && batch.first == at.next() && batch.last >= batch.first,
+                epoch == u64::from(gate.epoch.0)
+                    && batch.first == drained.next()
+                    && batch.last >= batch.first,
                 "kernel log broken at op {}: slot holds {}..={} of epoch {epoch}, gate is {gate:?}",
-                at.next(),
+                drained.next(),
                 batch.first,
                 batch.last,
             );
@@ -144,11 +144,11 @@ pub(crate) fn drain(memory: &impl Log, from: OpNumber, sink: &mut dyn FnMut(Logg
             last
         });
     }
-    at
+    drained
 }
 
-/// U1: until no program holds the log. `wait` is asked again and again; once it says `false`, a grace period (`grace`)
-/// ends every program that runs now, and what one that was stopped for long leaves is only its busy bit.
+/// Waits until no program holds the busy bit (U1). Once `wait` returns `false`, waits for a grace period
+/// instead, and then clears the abandoned bit.
 pub(crate) fn await_writers<E>(
     memory: &impl Log,
     mut wait: impl FnMut() -> bool,
@@ -157,78 +157,77 @@ pub(crate) fn await_writers<E>(
     while gate(memory).busy {
         if !wait() {
             grace()?;
-            memory.word(At::Gate).and(!BUSY);
+            memory.word(WordId::Gate).and(!BUSY);
             break;
         }
     }
     Ok(())
 }
 
-/// U6: opens the gate. `frozen` is its word since the freeze; no program holds the log any more.
+/// Opens the gate (U6). `frozen` is the gate word after the freeze. No program may hold the busy bit.
 ///
 /// # Panics
-/// If it is another word now: somebody else opened this gate, or a program does hold the log.
+/// If the word has changed, because another owner opened the gate or a program holds the busy bit.
 pub(crate) fn open(memory: &impl Memory, frozen: GateWord, opening: &Opening) {
     let epoch = opening.epoch;
-    memory.word(At::Released).store(opening.tail.0, Relaxed);
-    memory.word(At::Commit).store(0, Relaxed);
-    memory.word(At::Durable).store(0, Relaxed);
-    // Of this epoch already, so that no program of an older one brings its own back.
-    let Heard { op, count } = opening.heard;
-    memory.word(At::HeardOp).store(words::tagged(epoch, op), Relaxed);
-    memory.word(At::HeardCount).store(words::tagged(epoch, OpNumber(count)), Relaxed);
+    memory.word(WordId::Released).store(opening.tail.0, Relaxed);
+    memory.word(WordId::Commit).store(0, Relaxed);
+    memory.word(WordId::Durable).store(0, Relaxed);
+    // Tagged with the new epoch, so that a stalled program of an older epoch cannot overwrite them.
+    let LeaderProgress { op, count } = opening.heard;
+    memory.word(WordId::LeaderOp).store(words::tagged(epoch, op), Relaxed);
+    memory.word(WordId::LeaderSeq).store(words::tagged(epoch, OpNumber(count)), Relaxed);
     if opening.fresh {
         memory.configure(opening.view, opening.leader);
         for peer in 0..memory.members() {
-            memory.word(At::Acked(ReplicaId(peer as u8))).store(0, Relaxed);
+            memory.word(WordId::Acked(ReplicaId(peer as u8))).store(0, Relaxed);
         }
         if opening.state == GateState::Lead {
-            // L8: old votes die with the epoch.
+            // L8: votes of earlier epochs must not count.
             for slot in 0..memory.window() {
-                memory.word(At::Vote(OpNumber(slot.into()))).store(0, Relaxed);
+                memory.word(WordId::Vote(OpNumber(slot.into()))).store(0, Relaxed);
             }
         }
     }
     let expected = GateWord { busy: false, ..frozen }.pack();
     let open = GateWord { state: opening.state, busy: false, epoch, op: opening.tail };
     memory.fence();
-    // U6: exactly the frozen word, or somebody else opened this gate.
-    let swapped = memory.word(At::Gate).swap(expected, open.pack());
+    // U6: any other value means that the gate has a second owner.
+    let swapped = memory.word(WordId::Gate).cas(expected, open.pack());
     assert!(swapped.is_ok(), "two owners of one gate: {:?}", gate(memory));
 }
 
-/// F6: slots of ops up to here may be reused: whoever reads the word in a program, reads after us.
+/// Allows the slots up to `op` to be reused (F6). Release ordering puts our reads before a program's writes.
 pub(crate) fn release(memory: &impl Memory, op: OpNumber) {
-    memory.word(At::Released).store(op.0, Release);
+    memory.word(WordId::Released).store(op.0, Release);
 }
 
-/// L1: invalidates, describes, publishes. A program that still votes in the old round fails its swap.
+/// Invalidates, writes and publishes a round (L1). A program that still votes in the old round fails its CAS.
 pub(crate) fn begin_round(memory: &impl Memory, round: &RoundSlot) {
-    let vote = memory.word(At::Vote(round.op));
+    let vote = memory.word(WordId::Vote(round.op));
     vote.store(0, Relaxed);
-    // What follows must not be seen before.
+    // The invalidation must be visible before the fields change.
     memory.fence();
-    memory.describe(round);
+    memory.write_round(round);
     vote.store(words::vote_word(round.epoch, round.op), Release);
 }
 
-/// Highest op that a peer acknowledged in `epoch` (L2).
+/// Returns a peer's match index in `epoch` (L2).
 pub(crate) fn acked(memory: &impl Memory, epoch: Epoch, peer: ReplicaId) -> OpNumber {
-    words::op_in_epoch(memory.word(At::Acked(peer)).load(Acquire), epoch)
+    words::op_in_epoch(memory.word(WordId::Acked(peer)).load(Acquire), epoch)
 }
 
-/// Votes counted in a round (L4).
+/// Returns the votes counted in a round (L4).
 pub(crate) fn votes(memory: &impl Memory, epoch: Epoch, op: OpNumber) -> ReplicaSet {
-    let vote = memory.word(At::Vote(op)).load(Acquire);
+    let vote = memory.word(WordId::Vote(op)).load(Acquire);
     if words::vote_is_for(vote, epoch, op) { words::voters_of(vote) } else { ReplicaSet::EMPTY }
 }
 
-/// Arms the doorbells. Whoever logs, merges or votes after this sees them; what came before, the caller sees, who
-/// looks once more.
+/// Arms the doorbells. A later change rings them, and the caller finds an earlier one by polling once more.
 pub(crate) fn arm(memory: &impl Memory, wake: Wake) {
-    let at = |op: Option<OpNumber>| op.map_or(0, |op| op.0.max(1));
-    memory.word(At::RingAtOp).store(at(wake.at_op), Relaxed);
-    memory.word(At::RingAtCommit).store(at(wake.at_commit), Relaxed);
-    memory.word(At::RingOnQuorum).store(wake.on_quorum.into(), Relaxed);
+    let threshold = |op: Option<OpNumber>| op.map_or(0, |op| op.0.max(1));
+    memory.word(WordId::RingAtOp).store(threshold(wake.at_op), Relaxed);
+    memory.word(WordId::RingAtCommit).store(threshold(wake.at_commit), Relaxed);
+    memory.word(WordId::RingOnQuorum).store(wake.on_quorum.into(), Relaxed);
     memory.fence();
 }

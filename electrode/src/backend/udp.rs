@@ -1,9 +1,9 @@
-//! No help from the kernel: sockets, and the endpoint's user-space half does everything.
+//! The UDP backend, which leaves all packets to the endpoint in user space.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::BorrowedFd;
 
-use super::{FastPath, Heard, Logged, Opening, RoundSlot, Wake};
+use super::{FastPath, LeaderProgress, Logged, Opening, RoundSlot, Wake};
 use crate::abi::Verdict;
 use crate::auth::Keys;
 use crate::error::Result;
@@ -13,14 +13,14 @@ use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet};
 const GROUP_V4: Ipv4Addr = Ipv4Addr::new(239, 192, 69, 76);
 const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff12, 0, 0, 0, 0, 0, 0x454c, 0x4543);
 
-/// The multicast group of an address family.
+/// Returns the multicast group for an address family.
 pub(crate) fn multicast_group(family_of: IpAddr) -> IpAddr {
     if family_of.is_ipv4() { GROUP_V4.into() } else { GROUP_V6.into() }
 }
 
-/// A fast path that takes nothing.
+/// A fast path that offloads nothing.
 pub(crate) struct Udp {
-    /// Where a broadcast goes if it is sent by IP multicast.
+    /// The destination of broadcasts, if they use IP multicast.
     pub(crate) multicast: Option<SocketAddr>,
 }
 
@@ -73,11 +73,11 @@ impl FastPath for Udp {
         0
     }
 
-    fn heard(&self, _: Epoch) -> Heard {
-        Heard::default()
+    fn leader_progress(&self, _: Epoch) -> LeaderProgress {
+        LeaderProgress::default()
     }
 
-    fn restart_count(&mut self, _: Epoch, _: u64) {}
+    fn reset_commit_seq(&mut self, _: Epoch, _: u64) {}
 
     fn expect_incarnation(&mut self, _: ReplicaId, _: u32) {}
 
@@ -85,7 +85,7 @@ impl FastPath for Udp {
         Ok(())
     }
 
-    fn carrier(&self) -> Option<SocketAddr> {
+    fn template_addr(&self) -> Option<SocketAddr> {
         self.multicast
     }
 
@@ -93,7 +93,7 @@ impl FastPath for Udp {
         if self.multicast.is_some() { targets } else { ReplicaSet::EMPTY }
     }
 
-    fn carriers_met(&self) -> Option<u64> {
+    fn templates_seen(&self) -> Option<u64> {
         None
     }
 

@@ -1,4 +1,4 @@
-//! An endpoint that a task waits for: arms the doorbells before it sleeps and disarms them after, however it wakes.
+//! An endpoint for tokio tasks.
 
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::task::coop::consume_budget;
 
-use super::{Endpoint, Patience};
+use super::{Endpoint, WakePolicy};
 use crate::error::{Error, Result};
 use crate::sys::Poller;
 
@@ -53,8 +53,7 @@ use crate::sys::Poller;
 /// }
 /// ```
 pub struct AsyncEndpoint {
-    /// The endpoint's readiness, under a descriptor of its own: that of the endpoint may be closed by whoever puts
-    /// another one in its place.
+    /// A duplicate of the endpoint's poller. The original is closed if the caller replaces the endpoint through `DerefMut`.
     readiness: AsyncFd<Poller>,
     endpoint: Endpoint,
 }
@@ -71,7 +70,7 @@ impl AsyncEndpoint {
     /// Panics outside a runtime, or in one without `enable_io`.
     pub fn new(endpoint: Endpoint) -> Result<Self> {
         let fd = endpoint.poller().try_clone().map_err(Error::io("dup"))?;
-        // SAFETY: a poller's descriptor is open, and the same one, for as long as it lives; nobody else gets at this one.
+        // SAFETY: a poller's descriptor stays open and unchanged for its lifetime, and this poller is private.
         let registered = unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) };
         let readiness = registered.map_err(|e| Error::io("registering with tokio")(e.into()))?;
         Ok(Self { readiness, endpoint })
@@ -91,18 +90,17 @@ impl AsyncEndpoint {
     ///
     /// This method is cancel safe. Dropping the future, as `select!` and `timeout` do, loses no event and
     /// disarms the doorbells.
-    pub async fn wait(&mut self, patience: Patience) -> Result<()> {
+    pub async fn wait(&mut self, policy: WakePolicy) -> Result<()> {
         self.endpoint.flush()?;
-        // Under load something is always there: other tasks get their turn all the same.
+        // Under load, events are always pending, which must not starve other tasks.
         consume_budget().await;
-        if !self.endpoint.arm(patience) {
+        if !self.endpoint.arm(policy) {
             return Ok(());
         }
         let _armed = Armed(&mut self.endpoint);
         loop {
             let mut ready = self.readiness.readable().await.map_err(Error::io("waiting with tokio"))?;
-            // Tokio hears of changes only, and remembers "readable" until it is told otherwise. Told so while a
-            // datagram is still there it would sleep over it; never told so it would not sleep again.
+            // Tokio is edge-triggered and caches readiness, so clear it exactly when nothing is pending.
             if self.readiness.get_ref().wait(Duration::ZERO).map_err(Error::io("waiting for events"))? > 0 {
                 return Ok(());
             }
@@ -130,7 +128,7 @@ impl DerefMut for AsyncEndpoint {
     }
 }
 
-/// Armed doorbells, for as long as somebody waits.
+/// Disarms the doorbells on drop.
 struct Armed<'a>(&'a mut Endpoint);
 
 impl Drop for Armed<'_> {

@@ -9,7 +9,7 @@ use super::fragments::is_fragment;
 use crate::abi::{Header, Kind, Verdict};
 use crate::auth::cipher::Position;
 #[cfg(test)]
-use crate::auth::plant::Plant;
+use crate::auth::planted_bug::Plant;
 use crate::auth::{Cipher, Keys};
 use crate::config::EndpointConfig;
 
@@ -63,17 +63,18 @@ impl Encryption {
         self.is_on = keys.into_iter().chain(client_keys).any(Keys::any_encrypts);
     }
 
-    /// Whether any accepted key encrypts.
+    /// Returns whether any accepted key encrypts.
     pub fn is_on(&self) -> bool {
         self.is_on
     }
 
-    /// The cipher for datagrams to members, if they are encrypted.
+    /// Returns the cipher for datagrams to members, if they are encrypted.
     pub fn for_members(&mut self) -> Option<&mut Cipher> {
         self.members.by_slot[self.members.sending].as_mut()
     }
 
-    /// The cipher for datagrams to a client, if they are encrypted. An unknown client gets ciphertext if either key encrypts.
+    /// Returns the cipher for datagrams to a client, if they are encrypted. An unknown client gets ciphertext
+    /// if either key encrypts.
     pub fn for_client(&mut self, client: SocketAddr) -> Option<&mut Cipher> {
         let Ciphers { by_slot, sending } = &mut self.clients;
         let default = if by_slot[*sending].is_some() { *sending } else { 1 - *sending };
@@ -96,7 +97,7 @@ impl Encryption {
         }
     }
 
-    /// Whether clients must encrypt with the key that this header names. The cipher then authenticates them.
+    /// Returns whether clients must encrypt with the key that this header names. The cipher then authenticates them.
     pub fn is_required_of_client(&self, header: &Header) -> bool {
         self.clients.by_slot[header.key_slot()].is_some()
     }
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn e2_a_logged_batch_outlasts_its_key_until_it_is_drained() {
+    fn e2_replaced_key_is_kept_until_drain() {
         Plant::ForgetKey.breaks(|| {
             let (mut header, mut logged) = (message(), Vec::new());
             Cipher::new(&key(2)).encrypt_prepare(&mut header, b"acknowledged", &mut logged);
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn e3_a_reply_uses_the_key_of_the_request() {
+    fn e3_reply_uses_key_of_request() {
         for [sends, accepts] in [[1, 2], [2, 1], [2, 3], [3, 2]] {
             Plant::ReplyWithOwnKey.breaks(|| {
                 let mut member = Encryption::new(&config(Keys::new(key(sends)).with(key(accepts)).unwrap()));
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_cannot_send_plaintext_under_a_key_that_encrypts() {
+    fn client_plaintext_is_rejected_if_key_encrypts() {
         let mut member = Encryption::new(&config(Keys::new(key(2))));
         for (kind, last) in (1..=6).flat_map(|kind| [(kind, 0), (kind, 5)]) {
             let mut header = Header { kind, last: last.into(), ..message() };

@@ -1,4 +1,4 @@
-//! Reassembly of datagrams that were fragmented for a path MTU black hole ([`super::Endpoint::set_narrow`]).
+//! Reassembly of datagrams that were fragmented for a path MTU black hole ([`super::Endpoint::set_mtu_black_holes`]).
 //!
 //! A fragment is a Message with its offset and the total length. Its payload starts with [`MARKER`]. The reassembled
 //! datagram has its own header and tag, and passes the usual checks.
@@ -6,45 +6,45 @@
 use crate::abi::{HEADER_BYTES, Header, JUMBO_BYTES_MAX, MEMBERS_MAX};
 use crate::types::ReplicaId;
 
-/// Before each fragment. An earlier release takes it for an application's message, and may meet any bytes at the cut: no message of ours
-/// begins so.
+/// The first payload byte of a fragment. Older releases deliver fragments as application messages, and none
+/// of the replica's messages starts with this byte.
 pub(super) const MARKER: u8 = 0;
 
-/// What has come of one datagram.
+/// A partly reassembled datagram.
 #[derive(Default)]
-struct Begun {
+struct Partial {
     bytes: Vec<u8>,
-    /// Count of its last fragment (U9): those of one datagram follow each other.
-    count: u64,
+    /// Sequence number of the latest fragment (U9). The fragments of a datagram are numbered consecutively.
+    seq: u64,
 }
 
-/// What has come from each member.
+/// One reassembly buffer per member.
 #[derive(Default)]
-pub(super) struct Reassembly([Begun; MEMBERS_MAX]);
+pub(super) struct Reassembly([Partial; MEMBERS_MAX]);
 
 impl Reassembly {
-    /// Takes a fragment; the datagram, once it is whole. If one gets lost, so do the others: whatever needs an answer is sent again.
-    pub fn join(&mut self, from: ReplicaId, fragment: &Header, payload: &[u8]) -> Option<Vec<u8>> {
+    /// Adds a fragment, and returns the datagram once it is complete. A lost fragment loses the whole datagram.
+    pub fn push(&mut self, from: ReplicaId, fragment: &Header, payload: &[u8]) -> Option<Vec<u8>> {
         let (MARKER, payload) = payload.split_first().map(|(first, rest)| (*first, rest))? else {
             return None;
         };
-        let begun = &mut self.0[from.index()];
-        let (at, whole, count) = (fragment.first.get(), fragment.last.get(), fragment.round_tag.get());
-        if at == 0 {
-            begun.bytes.clear();
-        } else if at != begun.bytes.len() as u64 || count != begun.count.wrapping_add(1) {
+        let partial = &mut self.0[from.index()];
+        let (offset, total_len, seq) = (fragment.first.get(), fragment.last.get(), fragment.round_tag.get());
+        if offset == 0 {
+            partial.bytes.clear();
+        } else if offset != partial.bytes.len() as u64 || seq != partial.seq.wrapping_add(1) {
             return None;
         }
-        if begun.bytes.len() + payload.len() > HEADER_BYTES + JUMBO_BYTES_MAX {
+        if partial.bytes.len() + payload.len() > HEADER_BYTES + JUMBO_BYTES_MAX {
             return None;
         }
-        begun.bytes.extend_from_slice(payload);
-        begun.count = count;
-        (begun.bytes.len() as u64 == whole).then(|| std::mem::take(&mut begun.bytes))
+        partial.bytes.extend_from_slice(payload);
+        partial.seq = seq;
+        (partial.bytes.len() as u64 == total_len).then(|| std::mem::take(&mut partial.bytes))
     }
 }
 
-/// Whether a Message is a fragment of something.
+/// Returns whether a Message is a fragment.
 pub(super) fn is_fragment(message: &Header) -> bool {
     message.last.get() != 0 && !message.leader_epoch().marks_encrypted()
 }
@@ -56,26 +56,26 @@ mod tests {
     use crate::wire::Origin;
 
     #[test]
-    fn only_pieces_of_one_datagram_are_joined() {
+    fn only_consecutive_fragments_are_reassembled() {
         let origin = Origin { group: 1, config_hash: 2, sender: Some(ReplicaId(0)), incarnation: 1 };
-        let fragment = |at: u64, whole: u64, count: u64| {
+        let fragment = |offset: u64, total_len: u64, seq: u64| {
             let message = origin.message(View(0), ReplicaSet::EMPTY, 0);
-            Header { first: at.into(), last: whole.into(), round_tag: count.into(), ..message }
+            Header { first: offset.into(), last: total_len.into(), round_tag: seq.into(), ..message }
         };
         let mut fragments = Reassembly::default();
-        let mut join = |fragment: Header, payload: &[u8]| {
-            fragments.join(ReplicaId(0), &fragment, &[&[MARKER], payload].concat())
+        let mut push = |fragment: Header, payload: &[u8]| {
+            fragments.push(ReplicaId(0), &fragment, &[&[MARKER], payload].concat())
         };
         assert!(is_fragment(&fragment(0, 5, 1)) && !is_fragment(&fragment(0, 0, 1)));
-        assert_eq!(join(fragment(0, 5, 1), b"abc"), None);
-        assert_eq!(join(fragment(3, 5, 2), b"de"), Some(b"abcde".to_vec()));
-        assert_eq!(join(fragment(3, 5, 3), b"de"), None, "the first one is missing");
-        assert_eq!(join(fragment(0, 5, 4), b"fgh"), None);
-        assert_eq!(join(fragment(3, 5, 7), b"xy"), None, "of another datagram");
-        assert_eq!(join(fragment(0, 5, 8), b"ijk"), None);
-        assert_eq!(join(fragment(3, 5, 9), b"lm"), Some(b"ijklm".to_vec()));
-        assert_eq!(join(fragment(5, 5, 10), b""), None, "nothing is begun");
-        assert_eq!(join(fragment(0, 9000, 10), &[0; 4500]), None);
-        assert_eq!(join(fragment(4500, 9000, 11), &[0; 4500]), None, "longer than any datagram");
+        assert_eq!(push(fragment(0, 5, 1), b"abc"), None);
+        assert_eq!(push(fragment(3, 5, 2), b"de"), Some(b"abcde".to_vec()));
+        assert_eq!(push(fragment(3, 5, 3), b"de"), None, "the first one is missing");
+        assert_eq!(push(fragment(0, 5, 4), b"fgh"), None);
+        assert_eq!(push(fragment(3, 5, 7), b"xy"), None, "of another datagram");
+        assert_eq!(push(fragment(0, 5, 8), b"ijk"), None);
+        assert_eq!(push(fragment(3, 5, 9), b"lm"), Some(b"ijklm".to_vec()));
+        assert_eq!(push(fragment(5, 5, 10), b""), None, "no reassembly is in progress");
+        assert_eq!(push(fragment(0, 9000, 10), &[0; 4500]), None);
+        assert_eq!(push(fragment(4500, 9000, 11), &[0; 4500]), None, "longer than any datagram");
     }
 }

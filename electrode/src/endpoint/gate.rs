@@ -6,12 +6,12 @@ use crate::error::{Error, Result};
 use crate::types::{Epoch, OpNumber, ReplicaId, View};
 use crate::words::GateState;
 
-/// The gate's state and its latest opening. Every transition is in this module.
+/// The gate's state, view and epoch. Every transition is in this module.
 pub(super) struct GateControl {
     state: GateState,
     view: View,
     leader: ReplicaId,
-    /// 0 until the first opening.
+    /// 0 until the gate first opens.
     epoch: Epoch,
 }
 
@@ -38,15 +38,15 @@ impl GateControl {
 
     /// Refuses the operation `what` unless the gate is in `state`.
     pub fn require(&self, state: GateState, what: &'static str) -> Result<()> {
-        if self.state == state { Ok(()) } else { Err(self.refusal(what, role_names(state).0)) }
+        if self.state == state { Ok(()) } else { Err(self.role_error(what, role_names(state).0)) }
     }
 
-    pub fn refusal(&self, what: &'static str, needs: &'static str) -> Error {
+    pub fn role_error(&self, what: &'static str, needs: &'static str) -> Error {
         Error::Role { what, needs, is: role_names(self.state).1 }
     }
 }
 
-/// A state as a requirement and as a description.
+/// Returns a state's wording in [`Error::Role`], as the required and as the actual state.
 fn role_names(state: GateState) -> (&'static str, &'static str) {
     match state {
         GateState::Frozen => ("be frozen", "frozen"),
@@ -72,7 +72,7 @@ impl Gate<'_> {
         self.0.gate.state
     }
 
-    /// Returns the epoch of the latest opening.
+    /// Returns the current epoch.
     pub fn epoch(&self) -> Epoch {
         self.0.gate.epoch
     }
@@ -85,18 +85,18 @@ impl Gate<'_> {
     /// [`Error::NotKept`] if `f` does not confirm an [`Event::Keep`].
     pub fn freeze(&mut self, f: &mut dyn FnMut(Event<'_>)) -> Result<OpNumber> {
         let endpoint = &mut *self.0;
-        // L14: what follows may have others lead.
+        // L14: another member may become leader after the freeze.
         endpoint.clear_read_cache();
         endpoint.path.freeze()?;
         endpoint.drain(f)?;
         endpoint.persist(f)?;
         endpoint.save_kernel_progress();
         endpoint.gate.state = GateState::Frozen;
-        Ok(endpoint.held())
+        Ok(endpoint.last_op())
     }
 
     /// Opens the gate as leader of `view`, with a log that ends at `last_op`. This starts a new epoch with no
-    /// acks (U6, L8). Inherited ops commit with the first round of this opening (L10).
+    /// acks (U6, L8). Inherited ops commit with the first round of this epoch (L10).
     ///
     /// # Errors
     ///
@@ -131,7 +131,7 @@ impl Gate<'_> {
         if leader.index() >= endpoint.config.members.len() {
             return Err(Error::Config(format!("leader {leader} is not a member")));
         }
-        // U9: an opening in the same view makes nothing new of what was heard in it before.
+        // U9: reopening in the same view must keep the replay protection state.
         let same_view =
             endpoint.gate.epoch != Epoch(0) && (endpoint.gate.view, endpoint.gate.leader) == (view, leader);
         endpoint.receiver.restart(same_view, leader, last_op);
@@ -159,7 +159,7 @@ impl Endpoint {
             epoch: self.gate.epoch,
             view: self.gate.view,
             leader: self.gate.leader,
-            tail: self.held(),
+            tail: self.last_op(),
             fresh,
             heard: self.receiver.leader_progress(),
         })?;
@@ -175,7 +175,7 @@ impl Endpoint {
     }
 
     fn next_epoch(&self) -> Epoch {
-        let again = self.plants().same_epoch && self.gate.epoch != Epoch(0);
-        if again { self.gate.epoch } else { self.gate.epoch.next() }
+        let reuse = self.planted_bugs().same_epoch && self.gate.epoch != Epoch(0);
+        if reuse { self.gate.epoch } else { self.gate.epoch.next() }
     }
 }

@@ -1,4 +1,4 @@
-//! The leader's user-space half: rounds in flight and the recount that alone completes them (L4).
+//! The leader's rounds in flight. Only the recount in this module completes a round (L4).
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -87,10 +87,10 @@ pub(crate) struct Leader {
     rounds: VecDeque<InFlight>,
     independent: usize,
     acked: [OpNumber; abi::MEMBERS_MAX],
-    /// An ack came to user space since somebody asked ([`super::Plants::no_scan`]).
+    /// An ack has reached user space since the last check. Used only by [`super::Plants::no_scan`].
     ack_arrived: bool,
     epoch: Epoch,
-    /// Last op broadcast in this opening: nobody can hold more.
+    /// The last op broadcast in this epoch. Acks for later ops are invalid.
     sent: OpNumber,
 }
 
@@ -99,8 +99,8 @@ impl Leader {
         *self = Self { epoch, ..Self::default() };
     }
 
-    /// Why a round cannot begin now, if so.
-    pub fn obstacle(&self, round: &Round, window: u32) -> Option<&'static str> {
+    /// Returns the reason if `round` cannot begin now.
+    pub fn reject_reason(&self, round: &Round, window: u32) -> Option<&'static str> {
         let oldest = self.rounds.front()?;
         if (self.independent > 0) != round.independent {
             return Some("independent and cumulative rounds cannot be in flight at the same time");
@@ -135,12 +135,12 @@ impl Leader {
         }
     }
 
-    /// Last op broadcast in this opening.
+    /// Returns the last op broadcast in this epoch.
     pub fn sent(&self) -> OpNumber {
         self.sent
     }
 
-    /// An ack that passed L2's checks in user space.
+    /// Records an ack that passed L2's checks in user space.
     pub fn on_ack(&mut self, peer: ReplicaId, header: &Header) {
         self.ack_arrived = true;
         if header.last() > self.sent {
@@ -157,22 +157,21 @@ impl Leader {
         }
     }
 
-    /// Highest op that a peer acknowledged in this opening, to the kernel or to us.
+    /// Returns a peer's match index in this epoch, from the acks seen by the kernel and by user space.
     pub fn acked(&self, path: &dyn FastPath, peer: ReplicaId) -> OpNumber {
         self.acked[peer.index()].max(path.acked(self.epoch, peer))
     }
 
-    /// Whether an ack came to user space since the last time.
     pub fn take_ack_arrived(&mut self) -> bool {
         std::mem::take(&mut self.ack_arrived)
     }
 
-    /// L4: recounts, and takes the rounds that are complete. Plants: none but in a simulation.
+    /// Recounts the acks, and passes each completed round to `done` (L4).
     pub fn recount(
         &mut self,
         path: &dyn FastPath,
         members: usize,
-        plants: Plants,
+        bugs: Plants,
         mut done: impl FnMut(Completed),
     ) {
         if self.rounds.is_empty() {
@@ -184,8 +183,8 @@ impl Leader {
         }
         while let Some(InFlight { round, .. }) = self.rounds.front() {
             let holders = round.voters.iter().filter(|p| acked[p.index()] >= round.last).count();
-            let threshold = if plants.single_vote_commits { 1 } else { round.threshold as usize };
-            let holders = match plants.count_by_bits {
+            let threshold = if bugs.single_vote_commits { 1 } else { round.threshold as usize };
+            let holders = match bugs.count_by_bits {
                 true => holders.max(path.votes(self.epoch, round.last).len()),
                 false => holders,
             };
@@ -213,7 +212,7 @@ impl Leader {
         }
     }
 
-    /// Whether a recount would complete a round.
+    /// Returns whether a recount would complete a round.
     pub fn would_complete(&self, path: &dyn FastPath) -> bool {
         let complete = |in_flight: &InFlight| {
             let round = &in_flight.round;
@@ -225,16 +224,16 @@ impl Leader {
             };
             votes >= round.threshold as usize
         };
-        let looked_at = if self.independent > 0 { self.rounds.len() } else { 1 };
-        self.rounds.iter().take(looked_at).any(complete)
+        let candidates = if self.independent > 0 { self.rounds.len() } else { 1 };
+        self.rounds.iter().take(candidates).any(complete)
     }
 
     pub fn in_flight(&self) -> usize {
         self.rounds.len()
     }
 
-    /// Header check of L2 that needs no members: this opening, this view.
-    pub fn is_for_us(&self, view: View, header: &Header) -> bool {
+    /// Returns whether an ack belongs to this view and epoch (L2).
+    pub fn is_current(&self, view: View, header: &Header) -> bool {
         header.view() == view && crate::rules::admit_leader_epoch(self.epoch, header.leader_epoch()).is_ok()
     }
 }
@@ -277,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn cumulative_rounds_complete_in_order_and_heal() {
+    fn cumulative_rounds_complete_in_order_despite_lost_acks() {
         let mut leader = Leader::default();
         leader.restart(Epoch(1));
         (1..=3).for_each(|op| leader.begin(round(op, 2, false)));
@@ -289,9 +288,8 @@ mod tests {
         assert_eq!(completed(&mut leader), [3]);
     }
 
-    /// Whoever is lost, the rest complete the round exactly if they are a majority with the leader.
     #[test]
-    fn a_majority_counts_the_leader_once() {
+    fn majority_counts_leader_once() {
         for members in 1..=abi::MEMBERS_MAX {
             for me in (0..members as u8).map(ReplicaId) {
                 let op = OpNumber(1);
@@ -311,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn one_peer_twice_is_one_vote() {
+    fn duplicate_ack_counts_once() {
         let mut leader = Leader::default();
         leader.restart(Epoch(1));
         leader.begin(round(1, 2, false));
@@ -334,14 +332,14 @@ mod tests {
     }
 
     #[test]
-    fn the_window_bounds_what_is_in_flight() {
+    fn window_bounds_rounds_in_flight() {
         let mut leader = Leader::default();
         leader.restart(Epoch(1));
         leader.begin(round(1, 1, false));
-        assert_eq!(leader.obstacle(&round(16, 1, false), 16), None);
-        assert!(leader.obstacle(&round(17, 1, false), 16).unwrap().contains("window"));
-        assert!(leader.obstacle(&round(1, 1, false), 16).unwrap().contains("order"));
-        assert!(leader.obstacle(&round(2, 1, true), 16).unwrap().contains("at the same time"));
+        assert_eq!(leader.reject_reason(&round(16, 1, false), 16), None);
+        assert!(leader.reject_reason(&round(17, 1, false), 16).unwrap().contains("window"));
+        assert!(leader.reject_reason(&round(1, 1, false), 16).unwrap().contains("order"));
+        assert!(leader.reject_reason(&round(2, 1, true), 16).unwrap().contains("at the same time"));
     }
 
     #[test]
@@ -349,12 +347,12 @@ mod tests {
         let mut leader = Leader::default();
         leader.restart(Epoch(1));
         leader.begin(round(21, 1, true));
-        assert!(leader.obstacle(&round(5, 1, true), 16).unwrap().contains("window"));
-        assert_eq!(leader.obstacle(&round(6, 1, true), 16), None);
+        assert!(leader.reject_reason(&round(5, 1, true), 16).unwrap().contains("window"));
+        assert_eq!(leader.reject_reason(&round(6, 1, true), 16), None);
     }
 
     #[test]
-    fn an_ack_for_what_was_never_sent_is_ignored() {
+    fn ack_for_unsent_op_is_ignored() {
         let mut leader = Leader::default();
         leader.restart(Epoch(1));
         leader.begin(round(1, 1, false));

@@ -28,14 +28,14 @@ pub use self::async_endpoint::AsyncEndpoint;
 pub use self::gate::Gate;
 pub use self::leader::Round;
 pub use self::open::Choice;
-pub use self::read_cache::{Again, Answers, Rests};
-pub use self::wait::Patience;
+pub use self::read_cache::{ReadCache, Refresh, Validity};
+pub use self::wait::WakePolicy;
 
 use self::encryption::Encryption;
 use self::gate::GateControl;
 use self::leader::Leader;
 use self::monitor::PathMonitor;
-use self::read_cache::ReadCache;
+use self::read_cache::CacheIndex;
 use self::receiver::Receiver;
 use self::sender::Sender;
 use crate::auth::{Keys, PREPARE_OVERHEAD_BYTES};
@@ -49,6 +49,9 @@ use crate::stats::Stats;
 use crate::sys::Poller;
 use crate::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use crate::words::GateState;
+
+#[doc(hidden)]
+pub use crate::compat::endpoint::*;
 
 /// An event delivered by [`Endpoint::elec_poll_message`].
 #[derive(Debug)]
@@ -83,9 +86,9 @@ pub enum Event<'a> {
         /// Last op that is missing.
         missing: OpNumber,
     },
-    /// Persist all entries delivered so far, then call [`Keeping::done`]. Occurs only after
-    /// [`Endpoint::keep_log`].
-    Keep(Keeping<'a>),
+    /// Persist all entries delivered so far, then call [`PersistRequest::done`]. Occurs only after
+    /// [`Endpoint::pin_log`].
+    Keep(PersistRequest<'a>),
     /// Leader: a round reached its quorum, as verified in user space (L4). Delivered once per round, and
     /// never for a round from an earlier opening of the gate.
     Quorum {
@@ -96,7 +99,7 @@ pub enum Event<'a> {
         /// Tag of the round.
         tag: u64,
     },
-    /// Follower: a member responded to [`Endpoint::ask_tails`]. Duplicates are possible.
+    /// Follower: a member responded to [`Endpoint::request_tails`]. Duplicates are possible.
     Tail {
         /// The view of both members.
         view: View,
@@ -143,9 +146,9 @@ pub enum Event<'a> {
 
 /// A request to persist the delivered entries. Call [`done`](Self::done) once they are persisted.
 #[derive(Debug)]
-pub struct Keeping<'a>(&'a AtomicBool);
+pub struct PersistRequest<'a>(&'a AtomicBool);
 
-impl Keeping<'_> {
+impl PersistRequest<'_> {
     /// Confirms that all entries delivered so far survive a crash of this process. The endpoint may then
     /// acknowledge them and reuse their kernel log slots.
     pub fn done(&self) {
@@ -159,20 +162,19 @@ impl<'a> From<Logged<'a>> for Event<'a> {
     }
 }
 
-/// Rules of the user-space half broken on purpose, to prove that checkers notice (`paper-notes/rules.md`, "Planted bugs"). All
-/// off; only a simulation can switch one on.
+/// Planted bugs, with which a simulation tests its checkers (see `paper-notes/rules.md`). All are off by default.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[doc(hidden)]
 pub struct Plants {
-    /// A5, U8: user space appends while the kernel may.
+    /// A5, U8: user space appends without freezing the gate.
     pub append_beside_kernel: bool,
     /// A6, L4: one vote completes a round.
     pub single_vote_commits: bool,
-    /// A8, L4: rounds are counted by their bits, not by the maxima.
+    /// A8, L4: rounds are counted by their vote bits instead of the match indexes.
     pub count_by_bits: bool,
     /// A9, L5: rounds are recounted only when an ack got through to user space.
     pub no_scan: bool,
-    /// P2, U6: the gate is opened with the epoch of the opening before.
+    /// P2, U6: the gate reopens with the same epoch.
     pub same_epoch: bool,
 }
 
@@ -206,41 +208,40 @@ pub struct Endpoint {
     config: EndpointConfig,
     payload_bytes_max: usize,
     socket: BatchSocket,
-    /// `udp-multicast` only: where the group's packets arrive.
+    /// The socket that receives multicast packets, for `udp-multicast` only.
     group_socket: Option<BatchSocket>,
     path: Box<dyn FastPath>,
     choice: Choice,
-    /// What [`Endpoint::wait`] waits for; nothing in a simulation.
-    wait: Option<Poller>,
+    /// `None` in a simulation.
+    poller: Option<Poller>,
     clock: Clock,
-    /// Rules broken on purpose; none but in a simulation.
-    plants: Plants,
+    planted_bugs: Plants,
     gate: GateControl,
     sender: Sender,
     receiver: Receiver,
     leader: Leader,
     monitor: PathMonitor,
-    read_cache: ReadCache,
+    read_cache: CacheIndex,
     encryption: Encryption,
-    /// Events of the polls since the last wait: plain sockets take many polls for what batches bring at once.
+    /// Counted across polls, because an unbatched socket needs many polls for one burst.
     events_since_wait: usize,
-    /// D4: when filters run out that were on this machine's interfaces at the opening, and may be an earlier life's.
-    earlier_filters_end_ns: u64,
+    /// When the gate lease expires of any clsact filters that a previous incarnation left (D4).
+    orphaned_filters_expiry_ns: u64,
     stats: Stats,
 }
 
 impl Endpoint {
-    /// Largest payload in bytes.
+    /// Returns the maximum payload length.
     pub fn payload_bytes_max(&self) -> usize {
         self.payload_bytes_max
     }
 
-    /// The endpoint's own address.
+    /// Returns the endpoint's own address.
     pub fn local_addr(&self) -> SocketAddr {
         self.config.addr()
     }
 
-    /// The addresses of all members, by index.
+    /// Returns the addresses of all members, by index.
     pub fn members(&self) -> &[SocketAddr] {
         &self.config.members
     }
@@ -271,7 +272,7 @@ impl Endpoint {
                     .into(),
             ));
         }
-        // What is queued was made under the old keys' rule; it leaves with the key that everybody knows.
+        // Packets that are already queued must be sent with the old key.
         self.flush()?;
         self.path.set_keys(keys)?;
         self.config.keys = Some(keys.clone());
@@ -308,7 +309,7 @@ impl Endpoint {
 
     /// Returns the peers that the broadcast offload currently reaches: those with a resolved next hop. Empty
     /// without the offload.
-    pub fn reached_by_carrier(&self) -> ReplicaSet {
+    pub fn reached_by_broadcast(&self) -> ReplicaSet {
         self.path.reached(self.monitor.peers(&self.config))
     }
 
@@ -338,8 +339,8 @@ impl Endpoint {
     }
 
     /// Planted bugs are compiled out without the feature `simulation`.
-    fn plants(&self) -> Plants {
-        if cfg!(feature = "simulation") { self.plants } else { Plants::default() }
+    fn planted_bugs(&self) -> Plants {
+        if cfg!(feature = "simulation") { self.planted_bugs } else { Plants::default() }
     }
 
     /// Reports the events that follow from state rather than from one packet: quorums, commits and gaps.
@@ -347,11 +348,11 @@ impl Endpoint {
         match self.gate.state() {
             GateState::Lead => {
                 let members = self.config.members.len();
-                let plants = self.plants();
-                if plants.no_scan && !self.leader.take_ack_arrived() {
+                let planted_bugs = self.planted_bugs();
+                if planted_bugs.no_scan && !self.leader.take_ack_arrived() {
                     return;
                 }
-                self.leader.recount(&*self.path, members, plants, |done| {
+                self.leader.recount(&*self.path, members, planted_bugs, |done| {
                     f(Event::Quorum { first: done.first, last: done.last, tag: done.tag });
                 });
             }
@@ -365,8 +366,8 @@ impl Endpoint {
     ///
     /// A member that lost its log must not start recovery before then. The caller must ensure that the
     /// previous process has exited.
-    pub fn earlier_life_ends_ns(&self) -> u64 {
-        self.path.earlier_life_ends_ns().max(self.earlier_filters_end_ns)
+    pub fn previous_incarnation_expiry_ns(&self) -> u64 {
+        self.path.orphan_expiry_ns().max(self.orphaned_filters_expiry_ns)
     }
 
     /// Returns the number of rounds that await a quorum. Opening the gate discards them.
@@ -410,7 +411,7 @@ impl Endpoint {
         stats.socket = self.socket.stats();
         stats.dropped_early = self.receiver.follower().dropped;
         stats.kernel = self.path.verdicts()?;
-        (stats.program_runs, stats.program_ns) = self.path.time_of_programs();
+        (stats.program_runs, stats.program_ns) = self.path.run_stats();
         Ok(stats)
     }
 
@@ -427,22 +428,22 @@ impl Endpoint {
     pub fn move_members(&mut self, members: &[SocketAddr]) -> Result<()> {
         let config = EndpointConfig { members: members.to_vec(), ..self.config.clone() };
         config.validate()?;
-        let before = self.config.members.len();
-        if members.len() < before
-            || members.len() > before && !config.may_grow
+        let old_len = self.config.members.len();
+        if members.len() < old_len
+            || members.len() > old_len && !config.may_grow
             || config.addr() != self.config.addr()
         {
             let reason = "an endpoint cannot change its own address or remove members, and adds members only with `may_grow`: open a new one";
             return Err(Error::Config(reason.into()));
         }
-        // What is queued is for where they were.
+        // Packets that are already queued have the old addresses.
         self.flush()?;
         for member in config.peers().iter() {
             let to = config.members[member.index()];
             if self.config.members.get(member.index()) != Some(&to) {
                 self.path.move_member(member, to);
             }
-            if member.index() >= before {
+            if member.index() >= old_len {
                 self.expect_incarnation(member, config.peer_incarnation);
             }
         }

@@ -37,12 +37,12 @@ impl PathMonitor {
         Ok(monitor)
     }
 
-    /// For a simulated network, which has no MTU.
+    /// Creates a monitor for a simulated network, which has no MTU.
     pub(super) fn unlimited(config: &EndpointConfig) -> Self {
         Self { payload_bytes: config.jumbo_room(usize::MAX), ..Self::default() }
     }
 
-    /// The peers that have not been removed.
+    /// Returns the peers that have not been removed.
     pub(super) fn peers(&self, config: &EndpointConfig) -> ReplicaSet {
         config.peers().difference(self.removed)
     }
@@ -55,7 +55,7 @@ impl PathMonitor {
         self.payload_bytes = config.jumbo_room(known.unwrap_or(1500));
     }
 
-    /// The targets that need `payload` in fragments, and the size of a fragment.
+    /// Returns the targets that need `payload` in fragments, and the size of a fragment.
     pub(super) fn too_long_for(&self, payload: &[u8], targets: ReplicaSet) -> (ReplicaSet, usize) {
         let (black_holes, bytes) = self.black_holes;
         let black_holes =
@@ -84,7 +84,7 @@ impl Endpoint {
     /// The kernel fragments larger payloads, up to [`Endpoint::payload_bytes_max`], and fragments bypass the
     /// fast path.
     #[doc(alias = "path_mtu")]
-    pub fn payload_bytes_whole(&self) -> usize {
+    pub fn path_payload_bytes(&self) -> usize {
         let known = self.monitor.payload_bytes.min(self.payload_bytes_max);
         let (black_holes, bytes) = self.monitor.black_holes;
         if black_holes.difference(self.monitor.removed).is_empty() { known } else { known.min(bytes) }
@@ -96,7 +96,7 @@ impl Endpoint {
     /// probing. The endpoint splits longer payloads for these members into fragments, which version 0.1.0
     /// does not understand.
     #[doc(alias = "set_path_mtu")]
-    pub fn set_narrow(&mut self, members: ReplicaSet, payload_bytes: usize) {
+    pub fn set_mtu_black_holes(&mut self, members: ReplicaSet, payload_bytes: usize) {
         self.monitor.black_holes = (members, payload_bytes.max(1));
     }
 
@@ -108,7 +108,7 @@ impl Endpoint {
             self.monitor.refresh_mtu(&self.config);
             self.check_bypass();
             // A simulated network has no filters.
-            if self.wait.is_some() {
+            if self.poller.is_some() {
                 self.sender.probe_filters();
             }
         }

@@ -1,4 +1,4 @@
-//! Opening an endpoint: the backend is chosen, and the reason kept.
+//! Opening an endpoint: socket setup and backend selection.
 
 use std::fmt;
 use std::io;
@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use socket2::Socket;
 
 use super::encryption::Encryption;
-use super::{Endpoint, GateControl, Leader, PathMonitor, Plants, ReadCache, Receiver, Sender};
+use super::{CacheIndex, Endpoint, GateControl, Leader, PathMonitor, Plants, Receiver, Sender};
 use crate::backend::FastPath;
 #[cfg(ebpf)]
-use crate::backend::ebpf::earlier_filters_end_ns;
+use crate::backend::ebpf::orphaned_filters_expiry_ns;
 use crate::backend::udp::{Udp, multicast_group};
 use crate::clock::Clock;
 use crate::config::{Backend, EndpointConfig, UdpSend};
@@ -21,7 +21,7 @@ use crate::error::{Error, Result};
 #[cfg(ebpf)]
 use crate::net::Netlink;
 use crate::net::socket::{BatchSocket, Calls};
-use crate::net::{Interface, holders, joins_received};
+use crate::net::{Interface, has_gro, interfaces_with_address};
 use crate::stats::Stats;
 use crate::sys::Poller;
 
@@ -57,18 +57,18 @@ impl Endpoint {
     /// - [`Error::Unavailable`] or [`Error::Kernel`] if eBPF is required but cannot be loaded or attached.
     /// - [`Error::Io`] if another system call fails.
     pub fn open(config: EndpointConfig) -> Result<Self> {
-        Self::open_on(config, None, Interface::carrying)
+        Self::open_on(config, None, Interface::for_endpoint)
     }
 
-    /// [`Endpoint::open`] followed by [`Endpoint::keep_log`], except that an unusable `log` directory is refused before any program
+    /// [`Endpoint::open`] followed by [`Endpoint::pin_log`], except that an unusable `log` directory is refused before any program
     /// is attached.
     ///
     /// # Errors
     ///
     /// Returns the errors of both methods.
     pub fn open_with_pinned_log(config: EndpointConfig, log: &Path) -> Result<Self> {
-        let mut endpoint = Self::open_on(config, Some(log), Interface::carrying)?;
-        endpoint.keep_log(log)?;
+        let mut endpoint = Self::open_on(config, Some(log), Interface::for_endpoint)?;
+        endpoint.pin_log(log)?;
         Ok(endpoint)
     }
 
@@ -86,17 +86,17 @@ impl Endpoint {
         };
         let mut socket = bind(addr, calls)?;
         let interface = find(&config)?;
-        let room = config.payload_room(interface.mtu as usize);
-        let payload_bytes_max = config.payload_bytes_max.unwrap_or(room);
+        let capacity = config.payload_room(interface.mtu as usize);
+        let payload_bytes_max = config.payload_bytes_max.unwrap_or(capacity);
         let monitor = PathMonitor::open(&config)?;
 
-        // Before there are any of our own.
-        let earlier_filters_end_ns = earlier_filters_end_ns();
+        // This must precede attaching our own filters.
+        let orphaned_filters_expiry_ns = orphaned_filters_expiry_ns();
         // An unusable log directory is a configuration error, and no reason to fall back to UDP.
         let mut may_fall_back = config.backend == Backend::Auto;
         let check_log = || match log {
             Some(log) if config.offloads.fast_ack => {
-                crate::kept::check(log).inspect_err(|_| may_fall_back = false)
+                crate::pinned_log::check(log).inspect_err(|_| may_fall_back = false)
             }
             _ => Ok(()),
         };
@@ -113,27 +113,27 @@ impl Endpoint {
             Backend::Udp(UdpSend::Multicast) => Some(join_group(&config, &interface, &socket)?),
             _ => None,
         };
-        if may_take_joined(choice.hook, joins_received(&interface.name)) {
-            socket.take_joined();
-            group_socket.iter_mut().for_each(BatchSocket::take_joined);
+        if may_enable_gro(choice.hook, has_gro(&interface.name)) {
+            socket.enable_gro();
+            group_socket.iter_mut().for_each(BatchSocket::enable_gro);
         }
-        let wait = Poller::new().map_err(Error::io("creating a poller"))?;
+        let poller = Poller::new().map_err(Error::io("creating a poller"))?;
         for source in
             [Some(socket.as_fd()), group_socket.as_ref().map(AsFd::as_fd), path.bell()].into_iter().flatten()
         {
-            wait.add(source).map_err(Error::io("watching a descriptor"))?;
+            poller.add(source).map_err(Error::io("watching a descriptor"))?;
         }
 
-        let mut endpoint = Self::closed(config, payload_bytes_max, socket, path, choice);
+        let mut endpoint = Self::from_parts(config, payload_bytes_max, socket, path, choice);
         endpoint.monitor = monitor;
         endpoint.group_socket = group_socket;
-        endpoint.wait = Some(wait);
-        endpoint.earlier_filters_end_ns = earlier_filters_end_ns;
+        endpoint.poller = Some(poller);
+        endpoint.orphaned_filters_expiry_ns = orphaned_filters_expiry_ns;
         Ok(endpoint)
     }
 
-    /// An endpoint with its gate frozen.
-    fn closed(
+    /// Assembles an endpoint with its gate frozen.
+    fn from_parts(
         config: EndpointConfig,
         payload_bytes_max: usize,
         socket: BatchSocket,
@@ -146,7 +146,7 @@ impl Endpoint {
             receiver: Receiver::new(&config),
             leader: Leader::default(),
             monitor: PathMonitor::unlimited(&config),
-            read_cache: ReadCache::default(),
+            read_cache: CacheIndex::default(),
             encryption: Encryption::new(&config),
             config,
             payload_bytes_max,
@@ -154,17 +154,17 @@ impl Endpoint {
             group_socket: None,
             path,
             choice,
-            wait: None,
+            poller: None,
             clock: Clock::Monotonic,
-            plants: Plants::default(),
+            planted_bugs: Plants::default(),
             events_since_wait: 0,
-            earlier_filters_end_ns: 0,
+            orphaned_filters_expiry_ns: 0,
             stats: Stats::default(),
         }
     }
 
-    /// Opens the endpoint with its gate frozen. [`Endpoint::wait`] does not wait here: arm, let time pass,
-    /// disarm.
+    /// Opens a simulated endpoint with its gate frozen. [`Endpoint::poller`] returns at once, so the
+    /// simulator arms, advances the time and disarms instead.
     #[cfg(feature = "simulation")]
     #[doc(hidden)]
     pub fn open_simulated(
@@ -172,17 +172,17 @@ impl Endpoint {
         transport: Box<dyn crate::net::socket::Transport>,
         path: Box<dyn FastPath>,
         clock: Clock,
-        plants: Plants,
+        bugs: Plants,
     ) -> Result<Self> {
         config.validate()?;
-        let room = config.payload_room(1500);
-        let payload_bytes_max = config.payload_bytes_max.unwrap_or(room);
+        let capacity = config.payload_room(1500);
+        let payload_bytes_max = config.payload_bytes_max.unwrap_or(capacity);
         let choice = Choice { backend: "simulated", hook: "none", reason: None };
         let socket = BatchSocket::simulated(transport);
-        let mut endpoint = Self::closed(config, payload_bytes_max, socket, path, choice);
+        let mut endpoint = Self::from_parts(config, payload_bytes_max, socket, path, choice);
         endpoint.clock = clock;
-        endpoint.plants = plants;
-        // What opening the real thing does: nobody's acks count but those of the lives that are expected.
+        endpoint.planted_bugs = bugs;
+        // The eBPF backend does the same when it opens.
         for peer in endpoint.config.peers().iter() {
             let incarnation = endpoint.config.peer_incarnation;
             endpoint.path.expect_incarnation(peer, incarnation);
@@ -191,17 +191,17 @@ impl Endpoint {
     }
 }
 
-/// An IPv6 address cannot be bound during its first second or so, while the kernel asks whether somebody else has it.
+/// Binds a socket. Retries while an IPv6 address is tentative, during duplicate address detection.
 fn bind(addr: SocketAddr, calls: Calls) -> Result<BatchSocket> {
     const TENTATIVE: Duration = Duration::from_secs(3);
-    let since = Instant::now();
+    let start = Instant::now();
     loop {
         match BatchSocket::bind(addr, calls) {
             Err(e)
                 if e.kind() == io::ErrorKind::AddrNotAvailable
                     && addr.is_ipv6()
-                    && since.elapsed() < TENTATIVE
-                    && holders(addr.ip()).is_ok_and(|holders| !holders.is_empty()) =>
+                    && start.elapsed() < TENTATIVE
+                    && interfaces_with_address(addr.ip()).is_ok_and(|holders| !holders.is_empty()) =>
             {
                 std::thread::sleep(Duration::from_millis(50));
             }
@@ -216,41 +216,40 @@ impl Interface {
     /// # Errors
     ///
     /// See [`Self::find`].
-    pub fn carrying(config: &EndpointConfig) -> Result<Self> {
+    pub fn for_endpoint(config: &EndpointConfig) -> Result<Self> {
         let ip = config.addr().ip();
         match Self::find(ip, config.interface.as_deref())? {
-            // An address that others reach on a device that leads nowhere, as hosts have it that announce theirs by BGP.
+            // Hosts that announce their address by BGP often have it on a loopback or dummy device.
             #[cfg(ebpf)]
-            lo if lo.leads_nowhere() && config.interface.is_none() && !ip.is_loopback() => {
-                Ok(way_out(config)?.unwrap_or(lo))
+            lo if lo.is_host_local() && config.interface.is_none() && !ip.is_loopback() => {
+                Ok(egress_interface(config)?.unwrap_or(lo))
             }
             interface => Ok(interface),
         }
     }
 }
 
-/// The interface by which the other members are reached.
+/// Returns the interface of the first route to a remote peer.
 #[cfg(ebpf)]
-fn way_out(config: &EndpointConfig) -> Result<Option<Interface>> {
+fn egress_interface(config: &EndpointConfig) -> Result<Option<Interface>> {
     let mut netlink = Netlink::open().map_err(Error::io("netlink socket"))?;
-    let mut ways = config.peers().iter().filter_map(|peer| {
+    let mut ifindexes = config.peers().iter().filter_map(|peer| {
         let route = netlink.route(config.addr(), config.members[peer.index()]).ok()?;
         (!route.local).then_some(route.ifindex)
     });
-    let Some(index) = ways.next() else { return Ok(None) };
+    let Some(index) = ifindexes.next() else { return Ok(None) };
     Ok(Interface::all()?.into_iter().find(|interface| interface.index == index))
 }
 
-/// Whether the socket may take joined what arrives together (UDP_GRO), for then the kernel joins what goes to it. It must not
-/// join Prepares and acks on their way to a program, which takes them one by one: native XDP comes before the place where a
-/// device that joins does so, TC and generic XDP come behind.
-pub(super) fn may_take_joined(hook: &str, device_joins: bool) -> bool {
-    matches!(hook, "none" | "xdp") || !device_joins
+/// Returns whether the socket may enable `UDP_GRO`. GRO must not coalesce Prepares and acks before the
+/// ingress program sees them. Native XDP runs before GRO, whereas TC and generic XDP run after it.
+pub(super) fn may_enable_gro(hook: &str, device_has_gro: bool) -> bool {
+    matches!(hook, "none" | "xdp") || !device_has_gro
 }
 
-/// A build without the kernel fast path cannot look for them.
+/// A build without eBPF cannot detect orphaned filters.
 #[cfg(not(ebpf))]
-fn earlier_filters_end_ns() -> u64 {
+fn orphaned_filters_expiry_ns() -> u64 {
     0
 }
 
@@ -273,13 +272,13 @@ fn ebpf(
     payload_bytes_max: usize,
     before_attach: impl FnOnce() -> Result<()>,
 ) -> Result<(Box<dyn FastPath>, Choice)> {
-    use crate::backend::ebpf::{Ebpf, carrier_address};
+    use crate::backend::ebpf::{Ebpf, template_address};
     use crate::config::{Hook, TcMechanism};
     use crate::net::is_local;
     use crate::probe::{TCX, kernel_at_least};
 
     let unavailable = |reason: String, hint: &str| Error::Unavailable { reason, hint: hint.into() };
-    // First what no privilege changes.
+    // Report first the problems that privileges cannot solve.
     let mut peers = config.peers().iter().map(|peer| peer.index()).filter_map(|peer| {
         Some(config.members[peer]).filter(|addr| *addr != crate::config::placeholder(config.addr(), peer))
     });
@@ -303,8 +302,8 @@ fn ebpf(
         ));
     }
     let cookie = socket.socket().cookie().map_err(Error::io("SO_COOKIE"))?;
-    multicast_options(socket, config.addr().ip(), interface)?;
-    debug_assert!(carrier_address(config.addr()).ip().is_multicast());
+    set_multicast_options(socket, config.addr().ip(), interface)?;
+    debug_assert!(template_address(config.addr()).ip().is_multicast());
     let tc = match config.tc {
         TcMechanism::Auto if kernel_at_least(TCX) => TcMechanism::Tcx,
         TcMechanism::Auto => TcMechanism::Clsact,
@@ -324,16 +323,16 @@ fn ebpf(
     _: usize,
     _: impl FnOnce() -> Result<()>,
 ) -> Result<(Box<dyn FastPath>, Choice)> {
-    Err(crate::sys::ebpf_obstacle().expect("a build without kernel programs misses them"))
+    Err(crate::sys::ebpf_obstacle().expect("eBPF is unavailable in this build"))
 }
 
-/// Multicast leaves by the endpoint's interface, far enough, and does not come back.
-pub(super) fn multicast_options(socket: &BatchSocket, addr: IpAddr, interface: &Interface) -> Result<()> {
+/// Sets the multicast interface and hop limit, and disables multicast loopback.
+pub(super) fn set_multicast_options(socket: &BatchSocket, addr: IpAddr, interface: &Interface) -> Result<()> {
     let socket = socket.socket();
     let set = || -> io::Result<()> {
         match addr {
             IpAddr::V4(_) => {
-                multicast_leaves_by(socket, interface.index)?;
+                set_multicast_ifindex(socket, interface.index)?;
                 socket.set_multicast_loop_v4(false)?;
                 socket.set_multicast_ttl_v4(64)
             }
@@ -347,33 +346,34 @@ pub(super) fn multicast_options(socket: &BatchSocket, addr: IpAddr, interface: &
     set().map_err(Error::io("setting the socket's multicast options"))
 }
 
-/// By its number, for the endpoint's address may stand on another one.
-fn multicast_leaves_by(socket: &Socket, ifindex: u32) -> io::Result<()> {
+/// Selects the interface by index, because the endpoint's address may be on a different one.
+fn set_multicast_ifindex(socket: &Socket, ifindex: u32) -> io::Result<()> {
     let any = libc::in_addr { s_addr: 0 };
-    let by = libc::ip_mreqn { imr_multiaddr: any, imr_address: any, imr_ifindex: ifindex as libc::c_int };
+    let request =
+        libc::ip_mreqn { imr_multiaddr: any, imr_address: any, imr_ifindex: ifindex as libc::c_int };
     // SAFETY: an open socket, and an initialised value of the length that is given.
     let set = unsafe {
         libc::setsockopt(
             socket.as_raw_fd(),
             libc::IPPROTO_IP,
             libc::IP_MULTICAST_IF,
-            (&raw const by).cast(),
-            size_of_val(&by) as libc::socklen_t,
+            (&raw const request).cast(),
+            size_of_val(&request) as libc::socklen_t,
         )
     };
     if set < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-/// A socket that hears the group; the unicast socket, bound to one address, does not.
+/// Opens a socket for the multicast group. The unicast socket is bound to one address, and does not receive multicast.
 fn join_group(config: &EndpointConfig, interface: &Interface, unicast: &BatchSocket) -> Result<BatchSocket> {
     let own = config.addr();
     if interface.loopback {
         return Err(Error::Config("udp-multicast needs each member on a separate host".into()));
     }
-    multicast_options(unicast, own.ip(), interface)?;
+    set_multicast_options(unicast, own.ip(), interface)?;
     let mut addr: SocketAddr = (multicast_group(own.ip()), own.port()).into();
     if let SocketAddr::V6(v6) = &mut addr {
-        // The group has link-local scope: it means nothing without the link.
+        // The group address is link-local, so it needs a scope ID.
         v6.set_scope_id(interface.index);
     }
     let group = BatchSocket::bind(addr, Calls::Batched).map_err(|source| Error::Bind { addr, source })?;
@@ -406,23 +406,23 @@ mod tests {
             let mut config = EndpointConfig::new(members.clone(), ReplicaId(id));
             (config.backend, config.hook) = (Backend::Ebpf, hook);
             // A veth has native XDP, and without its kind it looks like hardware.
-            let nic = |config: &_| Ok(Interface { kind: None, ..Interface::carrying(config)? });
+            let nic = |config: &_| Ok(Interface { kind: None, ..Interface::for_endpoint(config)? });
             let open = || {
                 let endpoint = Endpoint::open_on(config, None, nic).unwrap();
-                (endpoint.choice().hook, Interface::carrying(&endpoint.config).unwrap().xdp.len())
+                (endpoint.choice().hook, Interface::for_endpoint(&endpoint.config).unwrap().xdp.len())
             };
             assert_eq!(fabric.host(id.into()).netns().run(open).unwrap(), expected);
         }
     }
 
     #[test]
-    fn nothing_is_joined_in_front_of_a_program() {
+    fn gro_is_never_enabled_before_a_program() {
         for hook in [Hook::Tc, Hook::XdpGeneric] {
-            assert!(!may_take_joined(hook.name(), true), "{hook:?}");
-            assert!(may_take_joined(hook.name(), false), "{hook:?}");
+            assert!(!may_enable_gro(hook.name(), true), "{hook:?}");
+            assert!(may_enable_gro(hook.name(), false), "{hook:?}");
         }
         for hook in [Hook::Xdp.name(), "none"] {
-            assert!(may_take_joined(hook, true) && may_take_joined(hook, false), "{hook}");
+            assert!(may_enable_gro(hook, true) && may_enable_gro(hook, false), "{hook}");
         }
     }
 }

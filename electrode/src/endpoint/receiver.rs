@@ -12,10 +12,10 @@ use self::follower::{Arrival, Follower, LastBatch};
 use self::replay::ReplayGuard;
 use super::fragments::{self, Reassembly};
 use super::sender::queue_ack;
-use super::{Endpoint, Event, Keeping};
+use super::{Endpoint, Event, PersistRequest};
 use crate::abi::{Header, Kind, MEMBERS_MAX, OP_BITS, Verdict};
 use crate::auth;
-use crate::backend::{Heard, Logged};
+use crate::backend::{LeaderProgress, Logged};
 use crate::config::EndpointConfig;
 use crate::error::{Error, Result};
 use crate::net::socket::{Received, Ring};
@@ -47,7 +47,7 @@ impl Receiver {
         Self { follower: Follower::new(config.acks), incarnations, ..Self::default() }
     }
 
-    /// Resets the state that belongs to one opening of the gate.
+    /// Resets the state when the gate opens.
     pub fn restart(&mut self, same_view: bool, leader: ReplicaId, last_op: OpNumber) {
         self.replay.open(same_view, leader, last_op);
         self.follower.restart(last_op);
@@ -58,7 +58,7 @@ impl Receiver {
         &self.follower
     }
 
-    pub fn leader_progress(&self) -> Heard {
+    pub fn leader_progress(&self) -> LeaderProgress {
         self.replay.leader()
     }
 
@@ -110,7 +110,7 @@ impl Endpoint {
             self.encryption.on_drained();
             return Ok(());
         }
-        let from = self.receiver.follower.held;
+        let from = self.receiver.follower.last_op;
         let (last_batch, stats) = (&mut self.receiver.last_batch, &mut self.stats);
         let (mut unreadable, has_keys) = (None, self.config.keys.is_some());
         let tail = self.path.drain(from, &mut |logged: Logged<'_>| {
@@ -122,17 +122,17 @@ impl Endpoint {
                 unreadable.get_or_insert(logged.first.0);
                 return;
             };
-            last_batch.note(logged.view, logged.round_tag, logged.leader_epoch);
+            last_batch.record(logged.view, logged.round_tag, logged.leader_epoch);
             stats.logged_by_kernel += 1;
             f(Logged { payload, ..logged }.into());
         });
-        let held = unreadable.map_or(tail, |op| OpNumber(op - 1));
-        if held != from {
-            self.receiver.follower.held = held;
+        let last_op = unreadable.map_or(tail, |op| OpNumber(op - 1));
+        if last_op != from {
+            self.receiver.follower.last_op = last_op;
             if self.receiver.is_log_pinned {
                 self.receiver.must_persist = true;
             } else {
-                self.path.release(held);
+                self.path.release(last_op);
             }
         }
         if let Some(op) = unreadable {
@@ -149,13 +149,13 @@ impl Endpoint {
         if !std::mem::take(&mut self.receiver.must_persist) {
             return Ok(());
         }
-        let is_kept = AtomicBool::new(false);
-        f(Event::Keep(Keeping(&is_kept)));
-        if !is_kept.into_inner() {
+        let is_persisted = AtomicBool::new(false);
+        f(Event::Keep(PersistRequest(&is_persisted)));
+        if !is_persisted.into_inner() {
             self.force_freeze()?;
             return Err(Error::NotKept);
         }
-        self.path.release(self.receiver.follower.held);
+        self.path.release(self.receiver.follower.last_op);
         Ok(())
     }
 
@@ -169,8 +169,8 @@ impl Endpoint {
             result?;
         }
         let Some(group) = &mut self.group_socket else { return Ok(received) };
-        let of_group = group.receive().map_err(Error::io("recvmmsg"))?;
-        if of_group.datagrams > 0 {
+        let multicast = group.receive().map_err(Error::io("recvmmsg"))?;
+        if multicast.datagrams > 0 {
             let ring = group.take_ring();
             let result = self.on_ring(&ring, true, f);
             if let Some(group) = &mut self.group_socket {
@@ -179,20 +179,21 @@ impl Endpoint {
             result?;
         }
         Ok(Received {
-            datagrams: received.datagrams + of_group.datagrams,
-            more: received.more || of_group.more,
+            datagrams: received.datagrams + multicast.datagrams,
+            more: received.more || multicast.more,
         })
     }
 
-    /// `targeted`: the datagrams went to a group, and only those whose targets name us are for us.
-    fn on_ring(&mut self, ring: &Ring, targeted: bool, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
+    /// Processes the datagrams in `ring`. Multicast datagrams are skipped unless their `targets` include this member.
+    fn on_ring(&mut self, ring: &Ring, is_multicast: bool, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
         for i in 0..ring.len() {
             let (bytes, from) = ring.datagram(i);
             match wire::parse(bytes) {
                 Ok((header, _))
-                    if targeted && !ReplicaSet::from_mask(header.targets.get()).contains(self.config.me) => {}
+                    if is_multicast
+                        && !ReplicaSet::from_mask(header.targets.get()).contains(self.config.me) => {}
                 Ok((header, payload)) => {
-                    self.note_heard(header);
+                    self.count_received(header);
                     self.on_datagram(header, payload, from, f)?;
                 }
                 Err(_) => self.stats.malformed += 1,
@@ -208,16 +209,16 @@ impl Endpoint {
         from: SocketAddr,
         f: &mut dyn FnMut(Event<'_>),
     ) -> Result<()> {
-        let ours = self.config.wire_hash();
-        if let Err(verdict) = rules::admit_config(header, self.config.group, ours) {
-            self.stats.refuse(verdict);
+        let own_hash = self.config.wire_hash();
+        if let Err(verdict) = rules::admit_config(header, self.config.group, own_hash) {
+            self.stats.count_refused(verdict);
             let config_hash = header.config_hash.get();
-            let keys_differ = auth::differ_by_keys(config_hash, ours);
+            let keys_differ = auth::differ_by_keys(config_hash, own_hash);
             f(Event::Misconfigured { from, config_hash, keys_differ });
             return Ok(());
         }
-        if let Err(verdict) = self.admit_name(header, payload) {
-            self.stats.refuse(verdict);
+        if let Err(verdict) = self.authenticate(header, payload) {
+            self.stats.count_refused(verdict);
             return Ok(());
         }
         if !self.encryption.is_on() {
@@ -227,7 +228,7 @@ impl Endpoint {
         let (mut header, mut buffer) = (*header, std::mem::take(&mut self.encryption.buffer));
         match self.encryption.decrypt(&mut header, payload, client, &mut buffer) {
             Ok(payload) => self.on_plaintext(&header, payload, from, f)?,
-            Err(verdict) => self.stats.refuse(verdict),
+            Err(verdict) => self.stats.count_refused(verdict),
         }
         self.encryption.buffer = buffer;
         Ok(())
@@ -243,24 +244,25 @@ impl Endpoint {
     ) -> Result<()> {
         let Some(kind) = header.kind() else { return Ok(()) };
         if kind == Kind::Message {
-            let sender = header.sender().filter(|sender| self.lives_at(*sender, from));
+            let sender = header.sender().filter(|sender| self.has_address(*sender, from));
             if fragments::is_fragment(header) {
-                let whole = sender.and_then(|sender| self.receiver.fragments.join(sender, header, payload));
-                return whole.map_or(Ok(()), |whole| self.on_reassembled(&whole, from, f));
+                let datagram =
+                    sender.and_then(|sender| self.receiver.fragments.push(sender, header, payload));
+                return datagram.map_or(Ok(()), |datagram| self.on_reassembled(&datagram, from, f));
             }
-            let (incarnation, count) = (header.incarnation.get(), header.round_tag.get());
-            if sender.is_some() && count >> OP_BITS != 0 {
-                // Commits are counted along with messages, and in a tagged word (U9).
-                self.stats.refuse(Verdict::PassMalformed);
+            let (incarnation, seq) = (header.incarnation.get(), header.round_tag.get());
+            if sender.is_some() && seq >> OP_BITS != 0 {
+                // Messages share their sequence numbers with Commits, which must fit in a tagged word (U9).
+                self.stats.count_refused(Verdict::PassMalformed);
                 return Ok(());
             }
             let fresh = sender.is_some_and(|sender| {
                 let expected = self.receiver.incarnations[sender.index()];
                 if rules::incarnation_counts(expected, incarnation) {
-                    self.receiver.replay.is_new_message(sender, count)
+                    self.receiver.replay.is_new_message(sender, seq)
                 } else {
                     incarnation > expected
-                        && self.receiver.replay.is_new_of_stranger(sender, incarnation, count)
+                        && self.receiver.replay.is_new_from_unexpected(sender, incarnation, seq)
                 }
             });
             let is_unlisted =
@@ -271,17 +273,17 @@ impl Endpoint {
                 incarnation,
                 fresh: fresh
                     || is_unlisted
-                        && self.receiver.replay.is_new_of_stranger(
+                        && self.receiver.replay.is_new_from_unexpected(
                             ReplicaId(header.sender),
                             incarnation,
-                            count,
+                            seq,
                         ),
                 payload,
             });
             return Ok(());
         }
         if let Err(verdict) = self.admit(kind, header, from, f) {
-            self.stats.refuse(verdict);
+            self.stats.count_refused(verdict);
             return Ok(());
         }
         match kind {
@@ -293,8 +295,13 @@ impl Endpoint {
     }
 
     /// Processes a reassembled datagram.
-    fn on_reassembled(&mut self, whole: &[u8], from: SocketAddr, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
-        match wire::parse(whole) {
+    fn on_reassembled(
+        &mut self,
+        datagram: &[u8],
+        from: SocketAddr,
+        f: &mut dyn FnMut(Event<'_>),
+    ) -> Result<()> {
+        match wire::parse(datagram) {
             Ok((header, payload))
                 if header.kind() != Some(Kind::Message) || !fragments::is_fragment(header) =>
             {
@@ -308,12 +315,12 @@ impl Endpoint {
     }
 
     /// Counts a packet by its claimed sender, before authentication.
-    fn note_heard(&mut self, header: &Header) {
+    fn count_received(&mut self, header: &Header) {
         match header.kind() {
             Some(Kind::Message) if usize::from(header.sender) >= self.config.members.len() => {
                 self.stats.heard.outside += 1;
             }
-            Some(kind) => self.stats.heard.note(kind, 1),
+            Some(kind) => self.stats.heard.add(kind, 1),
             None => {}
         }
     }
@@ -324,12 +331,12 @@ impl Endpoint {
             >= if self.config.may_grow { MEMBERS_MAX } else { self.config.members.len() }
     }
 
-    fn lives_at(&self, member: ReplicaId, from: SocketAddr) -> bool {
-        self.config.members.get(member.index()).is_some_and(|home| rules::same_address(*home, from))
+    fn has_address(&self, member: ReplicaId, from: SocketAddr) -> bool {
+        self.config.members.get(member.index()).is_some_and(|addr| rules::same_address(*addr, from))
     }
 
     /// F4: rejects our own reflected packets, and checks the tags of members and clients that have keys.
-    fn admit_name(&self, header: &Header, payload: &[u8]) -> std::result::Result<(), Verdict> {
+    fn authenticate(&self, header: &Header, payload: &[u8]) -> std::result::Result<(), Verdict> {
         if self.is_from_client(header) {
             let keys =
                 self.config.client_keys.as_ref().filter(|_| !self.encryption.is_required_of_client(header));
@@ -350,11 +357,11 @@ impl Endpoint {
         f: &mut dyn FnMut(Event<'_>),
     ) -> std::result::Result<(), Verdict> {
         if let Err(verdict) = rules::admit_view(self.gate.view(), header.view()) {
-            // A member's word, from a member's address and the incarnation that it has now: otherwise a stranger, or what was
-            // kept of an earlier founding of the group, could keep us asking.
+            // Require a member's address and current incarnation. Otherwise a non-member, or a replayed
+            // packet from an earlier cluster, could trigger endless requests for the new view.
             if verdict == Verdict::PassViewNew
                 && let Some(sender) = header.sender()
-                && self.lives_at(sender, from)
+                && self.has_address(sender, from)
                 && rules::incarnation_counts(
                     self.receiver.incarnations[sender.index()],
                     header.incarnation.get(),
@@ -372,14 +379,14 @@ impl Endpoint {
         let expected = |peer: ReplicaId| self.receiver.incarnations[peer.index()];
         if kind == Kind::PrepareOk {
             rules::admit_voter(self.config.me, members, expected, header, from)?;
-            if !self.leader.is_for_us(self.gate.view(), header) {
+            if !self.leader.is_current(self.gate.view(), header) {
                 return Err(Verdict::DropVoteStale);
             }
         } else {
             rules::admit_leader(self.gate.leader(), members, expected, header, from)?;
             self.receiver.follower.commit = self.receiver.follower.commit.max(header.commit());
-            self.receiver.replay.keep(self.path.heard(self.gate.epoch()));
-            if self.receiver.replay.is_new_of_leader(header) {
+            self.receiver.replay.merge(self.path.leader_progress(self.gate.epoch()));
+            if self.receiver.replay.is_new_from_leader(header) {
                 self.receiver.last_leader_ns = self.clock.now_ns();
             }
         }
@@ -388,19 +395,19 @@ impl Endpoint {
 
     fn on_prepare(&mut self, header: &Header, payload: &[u8], f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
         self.drain(f)?;
-        if self.receiver.follower.arrive(header, payload) == Arrival::Next {
-            self.take_over(f)?;
-            // The kernel may have logged it between the look and the freeze.
-            if self.receiver.follower.arrive(header, payload) == Arrival::Next {
+        if self.receiver.follower.on_prepare(header, payload) == Arrival::Next {
+            self.acquire_log(f)?;
+            // The kernel may have logged it between the check and the freeze.
+            if self.receiver.follower.on_prepare(header, payload) == Arrival::Next {
                 self.append(header, payload, f);
             }
         }
         Ok(())
     }
 
-    /// U8: two appenders never overlap. Freezes and drains, unless that was done in this poll.
-    fn take_over(&mut self, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
-        if self.path.appends() && !self.receiver.owns_log && !self.plants().append_beside_kernel {
+    /// Freezes and drains at most once per poll, so that the kernel and user space never append concurrently (U8).
+    fn acquire_log(&mut self, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
+        if self.path.appends() && !self.receiver.owns_log && !self.planted_bugs().append_beside_kernel {
             self.path.freeze()?;
             self.drain(f)?;
             self.receiver.owns_log = true;
@@ -411,25 +418,25 @@ impl Endpoint {
 
     fn append(&mut self, header: &Header, payload: &[u8], f: &mut dyn FnMut(Event<'_>)) {
         assert!(self.gate.state() == GateState::Follow, "U1: only a follower appends");
-        assert!(header.first() == self.receiver.follower.held.next(), "U7: the log must have no gap");
-        self.receiver.last_batch.note(header.view(), header.round_tag.get(), header.leader_epoch());
+        assert!(header.first() == self.receiver.follower.last_op.next(), "U7: the log must have no gap");
+        self.receiver.last_batch.record(header.view(), header.round_tag.get(), header.leader_epoch());
         self.stats.logged_by_user += 1;
         self.receiver.must_persist = self.receiver.is_log_pinned;
         f(Event::Logged { view: header.view(), first: header.first(), last: header.last(), payload });
-        self.receiver.follower.take(header);
+        self.receiver.follower.on_appended(header);
     }
 
-    /// Appends early batches whose turn has come.
+    /// Appends the buffered batches that have become contiguous.
     fn close_gap(&mut self, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
-        // What waits since before the gate was frozen belongs to a view that this replica has left: logged and
-        // acknowledged now it would be missing in the vote (U1, C3).
-        if self.gate.state() != GateState::Follow || !self.receiver.follower.waits_for_gap() {
+        // Batches buffered before a freeze belong to a view that this replica has left. Its view-change vote
+        // would not cover them (U1, C3).
+        if self.gate.state() != GateState::Follow || !self.receiver.follower.has_gap() {
             return Ok(());
         }
         self.drain(f)?;
         while let Some((header, payload)) = self.receiver.follower.next_early() {
-            self.take_over(f)?;
-            if header.first() == self.receiver.follower.held.next() {
+            self.acquire_log(f)?;
+            if header.first() == self.receiver.follower.last_op.next() {
                 self.append(&header, &payload, f);
             }
         }
@@ -443,9 +450,8 @@ impl Endpoint {
     }
 
     /// Returns the last op delivered in [`Event::Logged`], or the op with which the gate was opened since.
-    #[doc(alias = "last_op")]
-    pub fn held(&self) -> OpNumber {
-        self.receiver.follower.held
+    pub fn last_op(&self) -> OpNumber {
+        self.receiver.follower.last_op
     }
 
     /// Makes acknowledged ops survive a crash of this process.
@@ -457,10 +463,9 @@ impl Endpoint {
     /// # Errors
     ///
     /// [`Error::Role`] if the gate has ever been opened. Also fails if the log cannot be pinned in `log`.
-    #[doc(alias = "pin_log")]
-    pub fn keep_log(&mut self, log: &Path) -> Result<()> {
+    pub fn pin_log(&mut self, log: &Path) -> Result<()> {
         if self.gate.epoch() != Epoch(0) {
-            return Err(self.gate.refusal("keeping the log", "be new"));
+            return Err(self.gate.role_error("keeping the log", "be new"));
         }
         if self.path.appends() {
             self.path.pin_log(log)?;
@@ -469,8 +474,8 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Returns whether [`Endpoint::keep_log`] is in effect.
-    pub fn keeps_log(&self) -> bool {
+    /// Returns whether [`Endpoint::pin_log`] is in effect.
+    pub fn is_log_pinned(&self) -> bool {
         self.receiver.is_log_pinned
     }
 
@@ -480,10 +485,10 @@ impl Endpoint {
         self.path.expect_incarnation(peer, incarnation);
         if before != incarnation {
             // A new incarnation restarts its sequence numbers.
-            let leads = peer == self.gate.leader();
-            self.receiver.replay.introduce(peer, incarnation, leads);
-            if leads && self.gate.state() == GateState::Follow {
-                self.path.restart_count(self.gate.epoch(), self.receiver.replay.leader().count);
+            let is_leader = peer == self.gate.leader();
+            self.receiver.replay.set_incarnation(peer, incarnation, is_leader);
+            if is_leader && self.gate.state() == GateState::Follow {
+                self.path.reset_commit_seq(self.gate.epoch(), self.receiver.replay.leader().count);
             }
         }
     }
@@ -506,14 +511,14 @@ impl Endpoint {
     /// [`Error::Role`] if the endpoint is not following.
     pub fn acknowledge(&mut self, op: OpNumber) -> Result<()> {
         self.gate.require(GateState::Follow, "an ack")?;
-        let op = op.min(self.receiver.follower.held);
+        let op = op.min(self.receiver.follower.last_op);
         if op.0 == 0 {
             return Ok(());
         }
         self.receiver.follower.make_durable(op);
         self.publish_durable();
-        if !self.receiver.last_batch.is_of(self.gate.view()) {
-            // Nothing of this view to echo yet. A resend will find the op durable, here or in the kernel (F8).
+        if !self.receiver.last_batch.is_in_view(self.gate.view()) {
+            // There is no Prepare of this view to echo yet. The leader's resend will be acknowledged as a durable duplicate (F8).
             return Ok(());
         }
         let ack =
@@ -542,6 +547,6 @@ impl Endpoint {
     pub(super) fn save_kernel_progress(&mut self) {
         self.receiver.follower.commit =
             self.receiver.follower.commit.max(self.path.commit_seen(self.gate.epoch()));
-        self.receiver.replay.keep(self.path.heard(self.gate.epoch()));
+        self.receiver.replay.merge(self.path.leader_progress(self.gate.epoch()));
     }
 }

@@ -12,7 +12,7 @@ use std::ops::Range;
 
 use zerocopy::{FromBytes, IntoBytes};
 
-use self::gso::{Datagram, GsoBatch, longest};
+use self::gso::{Datagram, GsoBatch, max_payload_len};
 use self::refusals::Refusals;
 use self::templates::Templates;
 use super::fragments::MARKER;
@@ -30,15 +30,15 @@ use crate::types::{OpNumber, ReplicaId, ReplicaSet};
 use crate::wire::{Batch, Origin};
 use crate::words::GateState;
 
-/// A burst of so many Prepares takes no more, nor a GSO batch: how much a lost ack delays.
+/// A burst stops growing at this many Prepares, which limits how many ops one lost ack delays.
 const BURST_MAX: usize = 16;
 
-/// One broadcast in the socket's arena: what the template takes, and what leaves by itself. Either may be empty.
+/// The ranges of one broadcast in the socket's arena: the template and the unicast version. Either may be empty.
 type Staged = [Range<usize>; 2];
 
-/// The Prepares that are queued to leave together.
+/// Consecutive Prepares in one flush that share an ack.
 struct Burst {
-    /// The last of them, and who gets it.
+    /// The last Prepare.
     staged: Staged,
     last: OpNumber,
     targets: ReplicaSet,
@@ -75,7 +75,7 @@ impl Sender {
         &self.origin
     }
 
-    /// Whether broadcasts have fallen back to unicast.
+    /// Returns whether broadcasts have fallen back to unicast.
     pub fn loses_templates(&self) -> bool {
         self.templates.are_lost()
     }
@@ -86,7 +86,7 @@ impl Sender {
 
     /// Sends the next broadcast by unicast, to detect changed output filters.
     pub fn probe_filters(&mut self) {
-        self.refusals.ask_anew();
+        self.refusals.schedule_probe();
     }
 }
 
@@ -111,10 +111,10 @@ impl Endpoint {
     #[doc(alias = "broadcast", alias = "AppendEntries")]
     pub fn elec_broadcast(&mut self, round: &Round, payload: &[u8]) -> Result<()> {
         self.check_round(round, payload)?;
-        if let Some(reason) = self.leader.obstacle(round, self.config.quorum_window) {
+        if let Some(reason) = self.leader.reject_reason(round, self.config.quorum_window) {
             return Err(Error::Round { first: round.first.0, last: round.last.0, reason });
         }
-        // L1: the slot is there before the packet can leave.
+        // L1: publish the round before its packet can be sent.
         self.path.begin_round(&RoundSlot {
             epoch: self.gate.epoch(),
             view: self.gate.view(),
@@ -132,27 +132,27 @@ impl Endpoint {
         Ok(())
     }
 
-    /// One packet for each target of `round`, which has the ops of all these Prepares. Whether a template takes any.
+    /// Queues `prepares`, which together cover `round`, as one packet per target. Returns whether it used a broadcast template.
     fn queue_prepares(&mut self, round: &Round, prepares: &[Datagram<'_>]) -> bool {
-        let staged = self.queue_to(prepares, round.targets);
-        let is_carried = !staged[0].is_empty();
+        let staged = self.queue_broadcast(prepares, round.targets);
+        let uses_template = !staged[0].is_empty();
         self.join_burst(round, prepares.len(), staged);
-        is_carried
+        uses_template
     }
 
-    /// What leaves together needs one ack: each Prepare of a burst but the last is acknowledged with it. Who
-    /// got the earlier one must get the later one too. A GSO batch is `count` of them, of which the last is `staged`.
+    /// Adds `count` Prepares to the burst, of which `staged` is the last. The previous Prepare then needs no
+    /// ack of its own, provided that all its targets also get these.
     fn join_burst(&mut self, round: &Round, mut count: usize, staged: Staged) {
-        if let Some(before) = self.sender.burst.take()
+        if let Some(previous) = self.sender.burst.take()
             && !round.independent
-            && before.count < BURST_MAX
-            && before.last.next() == round.first
-            && before.targets.difference(round.targets).is_empty()
+            && previous.count < BURST_MAX
+            && previous.last.next() == round.first
+            && previous.targets.difference(round.targets).is_empty()
         {
-            for staged in before.staged.iter().filter(|staged| !staged.is_empty()) {
+            for staged in previous.staged.iter().filter(|staged| !staged.is_empty()) {
                 self.socket.staged_mut(staged)[offset_of!(Header, flags)] |= FLAG_ACK_LATER;
             }
-            count += before.count;
+            count += previous.count;
         }
         self.sender.burst = Some(Burst { staged, last: round.last, targets: round.targets, count });
     }
@@ -172,8 +172,8 @@ impl Endpoint {
         self.check_round(round, payload)?;
         let targets = targets.intersection(self.monitor.peers(&self.config));
         self.queue_gso_batch();
-        let staged =
-            self.with_prepare(round, payload, |endpoint, prepare| endpoint.queue_each(&[prepare], targets));
+        let staged = self
+            .with_prepare(round, payload, |endpoint, prepare| endpoint.queue_unicast(&[prepare], targets));
         self.join_burst(&Round { targets, ..*round }, 1, [0..0, staged]);
         Ok(())
     }
@@ -230,13 +230,13 @@ impl Endpoint {
     pub fn send_commit(&mut self, commit: OpNumber, targets: ReplicaSet) -> Result<()> {
         self.gate.require(GateState::Lead, "a Commit")?;
         let header = self.sender.origin.commit(self.gate.view(), self.gate.epoch(), commit, targets);
-        let header = self.counted(header);
-        self.queue_to(&[(header, &[])], targets);
+        let header = self.with_sequence(header);
+        self.queue_broadcast(&[(header, &[])], targets);
         Ok(())
     }
 
-    /// U9: Commits and messages are counted, so that whoever gets an old one again can tell.
-    fn counted(&mut self, header: Header) -> Header {
+    /// Assigns the next sequence number, by which receivers detect replays (U9).
+    fn with_sequence(&mut self, header: Header) -> Header {
         self.sender.sequence += 1;
         Header { round_tag: self.sender.sequence.into(), ..header }
     }
@@ -263,21 +263,22 @@ impl Endpoint {
         self.queue_gso_batch();
         let targets = (0..).map(ReplicaId).zip(&self.config.members);
         let targets: ReplicaSet =
-            targets.filter(|(_, home)| same_address(**home, to)).map(|(id, _)| id).collect();
+            targets.filter(|(_, addr)| same_address(**addr, to)).map(|(id, _)| id).collect();
         let common = self.sender.origin.message(self.gate.view(), targets, 0);
         for payload in payloads {
             self.check_size(payload)?;
-            let header = self.counted(Header { payload_bytes: (payload.len() as u16).into(), ..common });
+            let header =
+                self.with_sequence(Header { payload_bytes: (payload.len() as u16).into(), ..common });
             if targets.is_empty() {
                 self.stats.sent.outside += 1;
             } else {
-                let (narrow, bytes) = self.monitor.too_long_for(payload, targets);
-                if !narrow.is_empty() {
+                let (black_holes, bytes) = self.monitor.too_long_for(payload, targets);
+                if !black_holes.is_empty() {
                     self.queue_fragments(&header, payload, bytes, targets);
                     continue;
                 }
                 self.stats.sent.messages += 1;
-                self.sender.refusals.ask(targets);
+                self.sender.refusals.on_unicast(targets);
             }
             // Copying a header that was just written would stall the CPU, so the fields that vary are set in place.
             let staged = self.socket.stage(&[common.as_bytes(), payload]);
@@ -292,7 +293,7 @@ impl Endpoint {
             }
             match self.sender.is_paced && !targets.is_empty() {
                 true => self.socket.queue(&staged, to),
-                false => self.socket.queue_joining(&staged, to),
+                false => self.socket.queue_batchable(&staged, to),
             }
         }
         Ok(())
@@ -318,8 +319,8 @@ impl Endpoint {
     pub fn broadcast_message(&mut self, targets: ReplicaSet, payload: &[u8]) -> Result<()> {
         self.check_size(payload)?;
         let header = self.sender.origin.message(self.gate.view(), targets, payload.len() as u16);
-        let header = self.counted(header);
-        self.queue_to(&[(header, payload)], targets);
+        let header = self.with_sequence(header);
+        self.queue_broadcast(&[(header, payload)], targets);
         Ok(())
     }
 
@@ -330,58 +331,63 @@ impl Endpoint {
         Ok(())
     }
 
-    /// One copy for all who can be reached by one, single ones for the rest: a peer whose neighbour is
-    /// unresolved gets a unicast send, which resolves it (L7). The stack also cuts what the way does not hold.
-    fn queue_to(&mut self, datagrams: &[Datagram<'_>], targets: ReplicaSet) -> Staged {
+    /// Queues a broadcast template for the targets that it reaches, and unicasts for the rest. A unicast
+    /// makes the stack resolve the neighbour (L7), and fragment the packet if needed.
+    fn queue_broadcast(&mut self, datagrams: &[Datagram<'_>], targets: ReplicaSet) -> Staged {
         self.queue_gso_batch();
         let targets = targets.intersection(self.monitor.peers(&self.config));
-        let Some((to, reached)) = self.template_for(targets, longest(datagrams)) else {
-            return [0..0, self.queue_each(datagrams, targets)];
+        let Some((to, reached)) = self.template_for(targets, max_payload_len(datagrams)) else {
+            return [0..0, self.queue_unicast(datagrams, targets)];
         };
         let packet = self.stage_packet(datagrams, reached);
-        self.socket.queue_cut(&packet.all, packet.each, to);
-        self.sender.templates.send_along(datagrams.len() - 1);
+        self.socket.queue_gso_batch(&packet.all, packet.segment_len, to);
+        self.sender.templates.add_sent(datagrams.len() - 1);
         self.stats.carriers += datagrams.len() as u64;
         self.stats.carried += (datagrams.len() * reached.len()) as u64;
-        [packet.last, self.queue_each(datagrams, targets.difference(reached))]
+        [packet.last, self.queue_unicast(datagrams, targets.difference(reached))]
     }
 
-    /// Where a template goes, if one is to, and which of `targets` it reaches.
+    /// Returns the template's destination and the targets that it reaches, or `None` to use unicast.
     fn template_for(&mut self, targets: ReplicaSet, bytes: usize) -> Option<(SocketAddr, ReplicaSet)> {
-        // One copy needs no clone: the socket does it as well.
-        if bytes > self.payload_bytes_whole() || targets.len() < 2 || self.sender.refusals.take_due() {
+        // A template saves nothing for a single target.
+        if bytes > self.path_payload_bytes() || targets.len() < 2 || self.sender.refusals.take_probe() {
             return None;
         }
         let reached = self.path.reached(targets).difference(self.sender.refusals.members());
-        let to = self.path.carrier()?;
+        let to = self.path.template_addr()?;
         (reached.len() > 1 && self.sender.templates.may_send()).then_some((to, reached))
     }
 
-    /// A packet that names those whom it is for, and a send for each of them. They share one, and so its tags:
-    /// what the template takes names others, for the program makes a copy for each that it names. Returns its last datagram.
-    pub(super) fn queue_each(&mut self, datagrams: &[Datagram<'_>], mut targets: ReplicaSet) -> Range<usize> {
-        // A GSO batch has nothing that is too long for anybody.
+    /// Queues a unicast of one shared packet to each target, and returns the range of its last datagram. It
+    /// cannot be shared with a template, because the egress program copies to every member in the header's
+    /// `targets`.
+    pub(super) fn queue_unicast(
+        &mut self,
+        datagrams: &[Datagram<'_>],
+        mut targets: ReplicaSet,
+    ) -> Range<usize> {
+        // GSO batches always fit the path MTU.
         if let [(header, payload)] = datagrams {
-            let (narrow, bytes) = self.monitor.too_long_for(payload, targets);
-            if !narrow.is_empty() {
-                self.queue_fragments(header, payload, bytes, narrow);
+            let (black_holes, bytes) = self.monitor.too_long_for(payload, targets);
+            if !black_holes.is_empty() {
+                self.queue_fragments(header, payload, bytes, black_holes);
             }
-            targets = targets.difference(narrow);
+            targets = targets.difference(black_holes);
         }
         if targets.is_empty() {
             return 0..0;
         }
         let packet = self.stage_packet(datagrams, targets);
         for peer in targets.iter() {
-            self.socket.queue_cut(&packet.all, packet.each, self.config.members[peer.index()]);
+            self.socket.queue_gso_batch(&packet.all, packet.segment_len, self.config.members[peer.index()]);
         }
-        self.sender.refusals.ask(targets);
+        self.sender.refusals.on_unicast(targets);
         packet.last
     }
 
-    fn note_sent(&mut self, header: &Header, to: ReplicaSet) {
+    fn count_sent(&mut self, header: &Header, to: ReplicaSet) {
         if let Some(kind) = header.kind() {
-            self.stats.sent.note(kind, to.len() as u64);
+            self.stats.sent.add(kind, to.len() as u64);
         }
     }
 
@@ -397,17 +403,17 @@ impl Endpoint {
         if self.socket.has_queued() {
             self.share_with_tx_thread();
             if let Some(keys) = &self.config.keys {
-                // Here, and not where it is staged: a burst changes flags of what already waits.
+                // Tags are computed only now, because a burst changes the flags of staged packets.
                 self.socket.each_staged(|datagram| {
                     self.encryption.encrypt_staged(datagram);
                     keys.seal(datagram);
                 });
             }
             self.socket.flush().map_err(Error::io("sendmmsg"))?;
-            self.sender.refusals.settle(&self.config.members, self.socket.refused());
-            self.note_missed_batches();
-            if let Some(met) = self.path.carriers_met() {
-                self.stats.carriers_lost += self.sender.templates.settle(met);
+            self.sender.refusals.on_flush(&self.config.members, self.socket.refused());
+            self.collect_missed();
+            if let Some(seen) = self.path.templates_seen() {
+                self.stats.carriers_lost += self.sender.templates.on_flush(seen);
             }
         }
         Ok(())
@@ -432,23 +438,26 @@ impl Endpoint {
     /// Queues a datagram in fragments, with payloads of `bytes` at most.
     fn queue_fragments(&mut self, header: &Header, payload: &[u8], bytes: usize, targets: ReplicaSet) {
         let header = Header { targets: targets.mask().into(), ..*header };
-        let mut whole = [header.as_bytes(), payload].concat();
+        let mut datagram = [header.as_bytes(), payload].concat();
         if let Some(keys) = &self.config.keys {
-            self.encryption.encrypt_staged(&mut whole);
-            keys.seal(&mut whole);
+            self.encryption.encrypt_staged(&mut datagram);
+            keys.seal(&mut datagram);
         }
-        let mut at = 0;
-        for part in whole.chunks((bytes - 1).max(1)) {
-            let fragment = self.sender.origin.message(self.gate.view(), targets, 1 + part.len() as u16);
-            let fragment =
-                Header { first: at.into(), last: (whole.len() as u64).into(), ..self.counted(fragment) };
-            let staged = self.socket.stage(&[fragment.as_bytes(), &[MARKER], part]);
+        let mut offset = 0;
+        for chunk in datagram.chunks((bytes - 1).max(1)) {
+            let fragment = self.sender.origin.message(self.gate.view(), targets, 1 + chunk.len() as u16);
+            let fragment = Header {
+                first: offset.into(),
+                last: (datagram.len() as u64).into(),
+                ..self.with_sequence(fragment)
+            };
+            let staged = self.socket.stage(&[fragment.as_bytes(), &[MARKER], chunk]);
             for peer in targets.iter() {
                 self.socket.queue(&staged, self.config.members[peer.index()]);
             }
-            self.note_sent(&fragment, targets);
-            at += part.len() as u64;
+            self.count_sent(&fragment, targets);
+            offset += chunk.len() as u64;
         }
-        self.sender.refusals.ask(targets);
+        self.sender.refusals.on_unicast(targets);
     }
 }

@@ -1,4 +1,4 @@
-//! Sleeping until something happens: arm, look once more, wait, disarm.
+//! Waiting for events, by busy-polling or by arming the doorbells and sleeping.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
@@ -6,19 +6,18 @@ use std::time::{Duration, Instant};
 
 use super::Endpoint;
 use crate::backend::Wake;
-use crate::clock::gave_way;
+use crate::clock::yield_was_contended;
 use crate::error::{Error, Result};
 use crate::sys::Poller;
 use crate::words::GateState;
 
-/// Events since the last sleep that still are a dialogue, where one follows the other. Where processes acknowledge looking pays for no more: under load
-/// a nap gathers more for the next poll, and so for each wake-up of a follower.
-const QUIET_EVENTS: usize = 4;
+/// The most events per wake-up at which busy-polling pays off without kernel acks. Under higher load,
+/// sleeping builds larger batches, which saves wake-ups of followers.
+const BUSY_POLL_EVENTS_MAX: usize = 4;
 
 /// The wake policy of a sleeping follower. A datagram on the socket always wakes it.
-#[doc(alias = "WakePolicy")]
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum Patience {
+pub enum WakePolicy {
     /// Wakes as soon as the kernel logs an op or learns of a commit.
     Eager,
     /// Wakes once this many ops are logged or a gap is filled. Commits and fewer ops wait for the timeout.
@@ -41,38 +40,42 @@ impl Endpoint {
     }
 
     pub(super) fn poller(&self) -> &Poller {
-        self.wait.as_ref().expect("a simulated endpoint has no descriptor")
+        self.poller.as_ref().expect("a simulated endpoint has no descriptor")
     }
 
     /// Makes [`Endpoint::wait`] also return when `fd` is readable. Keep `fd` open as long as the endpoint,
-    /// and drain it after waking, because `wait` does not sleep while it is readable.
+    /// and drain it after waking, because `poller` does not sleep while it is readable.
     ///
     /// # Errors
     ///
     /// [`Error::Io`] if `fd` cannot be added to the epoll set or kqueue.
     pub fn wake_on(&mut self, fd: BorrowedFd<'_>) -> Result<()> {
-        let Some(wait) = &self.wait else { return Ok(()) };
-        wait.add(fd).map_err(Error::io("watching a descriptor"))
+        let Some(poller) = &self.poller else { return Ok(()) };
+        poller.add(fd).map_err(Error::io("watching a descriptor"))
     }
 
     /// Arms the doorbells before you wait on [`Endpoint::fd`]. Returns `false`, with nothing armed, if events
     /// are already pending.
-    pub fn arm(&mut self, patience: Patience) -> bool {
+    pub fn arm(&mut self, policy: WakePolicy) -> bool {
         let wake = match self.gate.state() {
             GateState::Lead => Wake { on_quorum: self.leader.in_flight() > 0, ..Wake::default() },
             GateState::Follow if self.path.appends() => {
-                let next = self.held().next();
-                match patience {
-                    Patience::Eager => Wake {
+                let next = self.last_op().next();
+                match policy {
+                    WakePolicy::Eager => Wake {
                         at_op: Some(next),
                         at_commit: Some(self.receiver.follower().commit.next()),
                         on_quorum: false,
                     },
-                    Patience::Batch(ops) => {
-                        let at = crate::types::OpNumber(self.held().0 + ops);
-                        // Early batches wait for the end of a hole, and for no op before it: a ring costs more than an op.
-                        let at = self.receiver.follower().gap_end().map_or(at, |end| end.max(next).min(at));
-                        Wake { at_op: Some(at), ..Wake::default() }
+                    WakePolicy::Batch(ops) => {
+                        let threshold = crate::types::OpNumber(self.last_op().0 + ops);
+                        // Buffered batches wait for the gap's last op. Waking earlier would cost more than it saves.
+                        let threshold = self
+                            .receiver
+                            .follower()
+                            .gap_end()
+                            .map_or(threshold, |end| end.max(next).min(threshold));
+                        Wake { at_op: Some(threshold), ..Wake::default() }
                     }
                 }
             }
@@ -82,7 +85,7 @@ impl Endpoint {
             return true;
         }
         self.path.arm(wake);
-        // What happened before the bell was armed did not ring it.
+        // Earlier changes did not ring the doorbell, so check once more.
         let due = match self.gate.state() {
             GateState::Lead => self.leader.would_complete(&*self.path),
             _ => {
@@ -114,14 +117,14 @@ impl Endpoint {
         self.gate.state() == GateState::Lead && self.leader.would_complete(&*self.path)
     }
 
-    /// Looks for `time` without sleeping, where that pays; whether there is something to poll. Gives way to whoever else wants the CPU.
-    fn look(&mut self, time: Duration) -> bool {
+    /// Busy-polls for up to `time` if that is worthwhile. Returns whether events are pending.
+    fn busy_poll(&mut self, time: Duration) -> bool {
         let events = std::mem::take(&mut self.events_since_wait);
-        let pays = events > 0 && (events <= QUIET_EVENTS || self.path.appends());
-        if time.is_zero() || !pays || self.gate.state() == GateState::Follow {
+        let is_worthwhile = events > 0 && (events <= BUSY_POLL_EVENTS_MAX || self.path.appends());
+        if time.is_zero() || !is_worthwhile || self.gate.state() == GateState::Follow {
             return false;
         }
-        let since = Instant::now();
+        let start = Instant::now();
         loop {
             if self.has_quorum() {
                 return true;
@@ -130,8 +133,8 @@ impl Endpoint {
             if self.poller().wait(Duration::ZERO).is_ok_and(|ready| ready > 0) {
                 return true;
             }
-            // Somebody else had work for this CPU: looking on would take it away from them.
-            if gave_way() || since.elapsed() >= time {
+            // Stop if another thread needs this CPU.
+            if yield_was_contended() || start.elapsed() >= time {
                 return false;
             }
         }
@@ -140,19 +143,19 @@ impl Endpoint {
     /// Runs the steps that [`Endpoint::wait`] takes before it sleeps, for callers that wait on
     /// [`Endpoint::fd`].
     ///
-    /// Flushes, busy-polls for at most `look_max` if that is worthwhile, and [arms](Endpoint::arm) the
+    /// Flushes, busy-polls for at most `poll_max` if that is worthwhile, and [arms](Endpoint::arm) the
     /// doorbells. Returns `false` if events are pending.
     ///
     /// # Errors
     ///
     /// [`Error::Io`] if flushing fails.
     #[doc(alias = "park")]
-    pub fn prepare_to_sleep(&mut self, look_max: Duration, patience: Patience) -> Result<bool> {
+    pub fn prepare_to_sleep(&mut self, poll_max: Duration, policy: WakePolicy) -> Result<bool> {
         self.flush()?;
-        if self.wait.is_none() {
+        if self.poller.is_none() {
             return Ok(false);
         }
-        Ok(!self.look(look_max.min(self.config.busy_poll)) && self.arm(patience))
+        Ok(!self.busy_poll(poll_max.min(self.config.busy_poll)) && self.arm(policy))
     }
 
     /// Runs the steps that [`Endpoint::wait`] takes after it sleeps: disarms the doorbells, and periodically
@@ -168,8 +171,8 @@ impl Endpoint {
     /// # Errors
     ///
     /// [`Error::Io`] if sending or waiting fails. A timeout or a signal is not an error.
-    pub fn wait(&mut self, timeout: Duration, patience: Patience) -> Result<()> {
-        if !self.prepare_to_sleep(timeout, patience)? {
+    pub fn wait(&mut self, timeout: Duration, policy: WakePolicy) -> Result<()> {
+        if !self.prepare_to_sleep(timeout, policy)? {
             return Ok(());
         }
         let result = self.poller().wait(timeout);
@@ -187,14 +190,14 @@ impl Endpoint {
     }
 }
 
-/// [`Endpoint::fd`], with what it says of doorbells.
+/// See [`Endpoint::fd`]. Arm the doorbells before waiting on the descriptor.
 impl AsFd for Endpoint {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.fd()
     }
 }
 
-/// [`Endpoint::fd`], with what it says of doorbells.
+/// See [`Endpoint::fd`]. Arm the doorbells before waiting on the descriptor.
 impl AsRawFd for Endpoint {
     fn as_raw_fd(&self) -> RawFd {
         self.fd().as_raw_fd()

@@ -1,42 +1,44 @@
-//! A BPF file system that is mounted nowhere.
+//! A BPF file system without a mount point.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::PathBuf;
 
-/// `enum fsconfig_command`: the file system is made as it was described.
+/// From `enum fsconfig_command`.
 const FSCONFIG_CMD_CREATE: libc::c_uint = 6;
 
-/// A place for [kept logs](crate::kept) that leaves nothing: it is gone with the last process that has it. Children have it, too.
+/// A temporary BPF file system for [pinned logs](crate::kept). Child processes inherit it, and it disappears
+/// with the last process that has it open.
 #[derive(Debug)]
 pub struct BpfFs(OwnedFd);
 
 impl BpfFs {
-    /// Needs CAP_SYS_ADMIN.
+    /// Creates the file system. Needs CAP_SYS_ADMIN.
     pub fn new() -> io::Result<Self> {
         // SAFETY: a static name.
         let context = descriptor(unsafe { libc::syscall(libc::SYS_fsopen, c"bpf".as_ptr(), 1) })?;
-        let (none, context_fd) = (std::ptr::null::<u8>(), context.as_raw_fd());
+        let (null, context_fd) = (std::ptr::null::<u8>(), context.as_raw_fd());
         // SAFETY: an open descriptor, and a command that takes nothing else.
-        let made =
-            unsafe { libc::syscall(libc::SYS_fsconfig, context_fd, FSCONFIG_CMD_CREATE, none, none, 0) };
-        if made != 0 {
+        let result =
+            unsafe { libc::syscall(libc::SYS_fsconfig, context_fd, FSCONFIG_CMD_CREATE, null, null, 0) };
+        if result != 0 {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: an open descriptor. What comes is not closed when a child begins: that is what it is for.
+        // The new descriptor is not close-on-exec, so that children inherit it.
+        // SAFETY: `context_fd` is open.
         descriptor(unsafe { libc::syscall(libc::SYS_fsmount, context_fd, 0, 0) }).map(Self)
     }
 
-    /// What this process, and each of its children, calls it.
+    /// Returns a path that is valid in this process and its children.
     pub fn path(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
     }
 }
 
-fn descriptor(answer: libc::c_long) -> io::Result<OwnedFd> {
-    if answer < 0 {
+fn descriptor(result: libc::c_long) -> io::Result<OwnedFd> {
+    if result < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: a descriptor that was just made and that nobody else owns.
-    Ok(unsafe { OwnedFd::from_raw_fd(answer as libc::c_int) })
+    // SAFETY: the descriptor is new and has no other owner.
+    Ok(unsafe { OwnedFd::from_raw_fd(result as libc::c_int) })
 }

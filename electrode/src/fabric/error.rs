@@ -1,4 +1,4 @@
-//! What can go wrong while namespaces and links are made: what failed, on what, and what to try.
+//! The errors of creating and changing virtual hosts.
 
 use std::io;
 
@@ -12,7 +12,7 @@ pub enum FabricError {
          (in a container, with --privileged)"
     )]
     NotPermitted {
-        /// What was tried.
+        /// The action that failed.
         action: String,
     },
 
@@ -21,7 +21,7 @@ pub enum FabricError {
         "cannot {action}: this kernel has no `{driver}` links. Try `modprobe {driver}`, or a kernel built with it"
     )]
     NoDriver {
-        /// What was tried.
+        /// The action that failed.
         action: String,
         /// The kernel module that would provide it.
         driver: &'static str,
@@ -30,11 +30,11 @@ pub enum FabricError {
     /// The kernel refused for another reason.
     #[error("cannot {action}: {cause}. {advice}")]
     Kernel {
-        /// What was tried.
+        /// The action that failed.
         action: String,
-        /// What the kernel said.
+        /// The underlying error.
         cause: io::Error,
-        /// What to try.
+        /// A suggested remedy.
         advice: &'static str,
     },
 
@@ -43,21 +43,20 @@ pub enum FabricError {
     LinkNotUp {
         /// Index of the host.
         host: usize,
-        /// How long it was waited for.
+        /// The time spent waiting.
         waited_ms: u64,
     },
 
-    /// The programs that make faults cannot be used.
+    /// The fault injection programs failed.
     #[error(transparent)]
     Faults(#[from] crate::Error),
 
-    /// The configuration asks for something that cannot be.
+    /// The configuration is invalid.
     #[error("fabric configuration: {0}")]
     Config(String),
 }
 
 impl FabricError {
-    /// Wraps what the kernel said while it was asked to do `action`.
     pub(super) fn kernel(action: impl Into<String>, cause: io::Error) -> Self {
         let action = action.into();
         match cause.raw_os_error() {
@@ -75,7 +74,6 @@ impl FabricError {
     }
 }
 
-/// What to try, by error number.
 fn advice(errno: Option<i32>) -> &'static str {
     match errno {
         Some(libc::EMFILE | libc::ENFILE) => "Each host holds a file descriptor open: raise `ulimit -n`",
@@ -107,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_capability_says_what_to_run_as() {
+    fn missing_capability_suggests_root() {
         let text = FabricError::kernel("create a network namespace", errno(libc::EPERM)).to_string();
         assert!(text.contains("create a network namespace"), "{text}");
         assert!(text.contains("run as root"), "{text}");
@@ -115,17 +113,17 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_driver_names_the_module() {
+    fn missing_driver_names_the_module() {
         let error = FabricError::link("add port0", "veth", errno(libc::EOPNOTSUPP));
         assert!(matches!(error, FabricError::NoDriver { driver: "veth", .. }), "{error:?}");
         assert!(error.to_string().contains("modprobe veth"), "{error}");
-        // Only a missing driver is called one.
+        // Other errors are not reported as a missing driver.
         let error = FabricError::link("add port0", "veth", errno(libc::EPERM));
         assert!(matches!(error, FabricError::NotPermitted { .. }), "{error:?}");
     }
 
     #[test]
-    fn other_errors_carry_the_cause_and_an_advice() {
+    fn other_errors_include_cause_and_advice() {
         let text = FabricError::kernel("create a network namespace", errno(libc::ENOSPC)).to_string();
         assert!(text.contains("max_net_namespaces"), "{text}");
         let text = FabricError::kernel("open x", errno(libc::EMFILE)).to_string();

@@ -1,9 +1,8 @@
-//! Faults on the cables of a fabric: one-way cuts, loss, duplication, and delay, which reorders.
+//! Fault injection on a fabric's links: one-way partitions, loss, duplication, and delay with reordering.
 //!
-//! A small program at the switch's ports rolls the dice for every frame (`bpf/src/faults.bpf.c`), since many
-//! kernels come without netem. What is delayed goes through a cable of its own to a thread that keeps it for a
-//! while; what comes after it overtakes it. Production programs are on the hosts' ends of the cables and see
-//! nothing of this but its effects.
+//! Many kernels lack netem, so a program on the switch's ports decides at random for each frame
+//! (`bpf/src/faults.bpf.c`). It redirects delayed frames through a separate veth pair to a thread, while
+//! later frames overtake them. The programs under test are on the hosts' interfaces and see only the effects.
 //!
 //! ```no_run
 //! use electrode::fabric::{Fabric, FabricConfig, LinkFaults};
@@ -12,74 +11,73 @@
 //! let fabric = Fabric::new(FabricConfig::default())?;
 //! let faults = fabric.faults()?;
 //! faults.set_all(&LinkFaults { loss: 0.05, duplication: 0.02, delay: 0.1, ..LinkFaults::default() })?;
-//! faults.cut(0, 1)?; // host 1 does not hear host 0, but host 0 hears host 1
+//! faults.cut(0, 1)?; // drops frames from host 0 to host 1 only
 //! faults.heal()?;
 //! # Ok(())
 //! # }
 //! ```
 
-mod hold;
+mod delay;
 mod object;
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::hold::{Hold, Range};
+use self::delay::{DelayRange, DelayThread};
 use self::object::Object;
 use super::{Fabric, FabricError, netlink, port_name};
 use crate::attach::{self, Attached};
 use crate::config::TcMechanism;
 use crate::net::Direction;
 
-/// Most hosts of a fabric with faults: the program's table holds each pair of them.
+/// The most hosts that fault injection supports. The program's table has an entry for each pair.
 pub const FAULT_HOSTS_MAX: usize = 64;
 
-/// The two ends of the cable through which delayed frames go, in the namespace of the switch.
-const HOLD: [&str; 2] = ["hold0", "hold1"];
+/// The veth pair for delayed frames, in the switch's namespace.
+const DELAY_VETH: [&str; 2] = ["hold0", "hold1"];
 
-/// How long a delayed frame is held at first.
-const DELAY: RangeInclusive<Duration> = Duration::from_micros(100)..=Duration::from_millis(5);
+const DEFAULT_DELAY: RangeInclusive<Duration> = Duration::from_micros(100)..=Duration::from_millis(5);
 
-/// What happens to frames from one host to another. Chances are from 0 to 1.
+/// The faults on frames from one host to another. Probabilities range from 0 to 1.
 #[derive(Copy, Clone, Debug, Default, PartialEq)]
 pub struct LinkFaults {
-    /// Nothing arrives.
+    /// Whether all frames are dropped.
     pub cut: bool,
     /// Chance that a frame is lost.
     pub loss: f64,
     /// Chance that a frame arrives twice; the copy may be delayed like any other.
     pub duplication: f64,
-    /// Chance that a frame is held back, so that those behind overtake it. Frames to all hosts are not.
+    /// Chance that a unicast frame is delayed, so that later frames overtake it.
     pub delay: f64,
 }
 
-/// What has happened so far on all cables together.
+/// Frame counters, summed over all links.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub struct FaultCounts {
-    /// Frames that went on as they came.
+    /// Frames forwarded without delay.
     pub passed: u64,
-    /// ... that met a cut.
+    /// Frames dropped by a cut.
     pub cut: u64,
-    /// ... that got lost.
+    /// Frames dropped at random.
     pub lost: u64,
     /// Copies made.
     pub duplicated: u64,
-    /// Frames held back, copies not counted.
+    /// Frames delayed, excluding copies.
     pub delayed: u64,
-    /// Frames and copies let go again.
+    /// Delayed frames and copies that have been delivered.
     pub released: u64,
 }
 
-/// The faults of a fabric, none at first; dropping it ends them all.
+/// A fabric's fault injector. It starts without faults, and dropping it ends them all.
 ///
 /// It keeps the switch's namespace alive, so drop it before the fabric, or soon after.
 pub struct Faults {
-    // In this order: nothing is held back any more before the holder ends.
+    // Drop order matters: the programs must stop redirecting frames before the delay thread ends.
     _attached: Vec<Attached>,
     object: Object,
-    delay: Arc<Range>,
-    _hold: Hold,
+    delay: Arc<DelayRange>,
+    _delay_thread: DelayThread,
     hosts: usize,
 }
 
@@ -90,11 +88,11 @@ impl std::fmt::Debug for Faults {
 }
 
 impl Fabric {
-    /// Prepares this fabric for faults; once a fabric.
+    /// Starts fault injection. Call this at most once per fabric.
     ///
     /// # Errors
-    /// If the programs cannot be loaded or attached (it takes the privileges that an endpoint takes), or there
-    /// are more than [`FAULT_HOSTS_MAX`] hosts.
+    /// Fails if the programs cannot be loaded or attached, which needs the same privileges as an endpoint, or
+    /// if there are more than [`FAULT_HOSTS_MAX`] hosts.
     pub fn faults(&self) -> Result<Faults, FabricError> {
         let hosts = self.hosts.len();
         if hosts > FAULT_HOSTS_MAX {
@@ -107,29 +105,29 @@ impl Fabric {
 }
 
 impl Faults {
-    /// In the namespace of the switch.
+    /// Must run in the switch's namespace.
     fn prepare(hosts: usize, mtu: Option<u32>) -> Result<Self, FabricError> {
         let netlink = netlink::Netlink::open()?;
-        netlink.add_pair(HOLD, mtu)?;
-        // A frame may leave its checksum to the device. What user space reads must have one.
-        super::offload::set_tx_checksum(HOLD[0], false)
+        netlink.add_pair(DELAY_VETH, mtu)?;
+        // With offload, frames would reach the delay thread with incomplete checksums.
+        super::offload::set_tx_checksum(DELAY_VETH[0], false)
             .map_err(|e| FabricError::kernel("enable software checksums for delayed frames", e))?;
-        let indices = HOLD.map(|name| netlink.index_of(name));
-        let [hold_in, hold_out] = indices;
-        let (hold_in, hold_out) = (hold_in?, hold_out?);
-        super::await_link(0, || Ok(netlink.is_up(HOLD[0])? && netlink.is_up(HOLD[1])?))?;
+        let indices = DELAY_VETH.map(|name| netlink.index_of(name));
+        let [delay_in, delay_out] = indices;
+        let (delay_in, delay_out) = (delay_in?, delay_out?);
+        super::await_link(0, || Ok(netlink.is_up(DELAY_VETH[0])? && netlink.is_up(DELAY_VETH[1])?))?;
 
-        let object = Object::load(hold_in)?;
-        let delay = Arc::new(Range::new(DELAY));
-        let hold = Hold::start(hold_out, Arc::clone(&delay))?;
+        let object = Object::load(delay_in)?;
+        let delay = Arc::new(DelayRange::new(DEFAULT_DELAY));
+        let delay_thread = DelayThread::start(delay_out, Arc::clone(&delay))?;
         let mut attached =
-            vec![attach::tc(object.release(), hold_in, Direction::Ingress, TcMechanism::Auto)?];
+            vec![attach::tc(object.release(), delay_in, Direction::Ingress, TcMechanism::Auto)?];
         for host in 0..hosts {
             let port = netlink.index_of(&port_name(host))?;
-            object.name_port(host, port)?;
+            object.register_port(host, port)?;
             attached.push(attach::tc(object.fault(), port, Direction::Egress, TcMechanism::Auto)?);
         }
-        Ok(Self { _attached: attached, object, delay, _hold: hold, hosts })
+        Ok(Self { _attached: attached, object, delay, _delay_thread: delay_thread, hosts })
     }
 
     /// Sets what happens to frames from one host to another, and leaves the other direction alone.
@@ -138,36 +136,35 @@ impl Faults {
             let last = self.hosts - 1;
             return Err(FabricError::Config(format!("there is no host {host}: valid hosts are 0 to {last}")));
         }
-        let wrong =
+        let invalid =
             [faults.loss, faults.duplication, faults.delay].into_iter().find(|p| !(0.0..=1.0).contains(p));
-        if let Some(chance) = wrong {
+        if let Some(chance) = invalid {
             return Err(FabricError::Config(format!("a probability of {chance}: must be 0 to 1")));
         }
         Ok(self.object.set_link(from, to, faults)?)
     }
 
-    /// Sets what happens between all hosts.
+    /// Sets the faults between all pairs of hosts.
     pub fn set_all(&self, faults: &LinkFaults) -> Result<(), FabricError> {
         self.pairs().try_for_each(|(from, to)| self.set(from, to, faults))
     }
 
-    /// Lets nothing through from one host to another; the other direction is left alone. Ends what else
-    /// happened there.
+    /// Drops all frames from one host to another, replacing any other faults in that direction.
     pub fn cut(&self, from: usize, to: usize) -> Result<(), FabricError> {
         self.set(from, to, &LinkFaults { cut: true, ..LinkFaults::default() })
     }
 
-    /// Ends all faults. What is held back still arrives, late.
+    /// Ends all faults. Frames that are already delayed still arrive.
     pub fn heal(&self) -> Result<(), FabricError> {
         self.set_all(&LinkFaults::default())
     }
 
-    /// How long delayed frames are held from now on, each as long as the dice say.
+    /// Sets the range from which each delayed frame's delay is drawn.
     pub fn set_delay(&self, range: RangeInclusive<Duration>) {
         self.delay.set(range);
     }
 
-    /// What has happened so far.
+    /// Returns the frame counters.
     pub fn counts(&self) -> Result<FaultCounts, FabricError> {
         Ok(self.object.counts()?)
     }

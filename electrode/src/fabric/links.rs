@@ -94,13 +94,13 @@ impl Fabric {
     /// Applies `profile` to the traffic among the first `hosts` hosts. The remaining hosts still reach every host
     /// directly, which suits a load generator.
     ///
-    /// With loss or a rate limit, the hosts segment their GSO batches from now on ([`Fabric::cut_apart`]), so that both
+    /// With loss or a rate limit, the hosts segment their GSO batches from now on ([`Fabric::disable_gso`]), so that both
     /// apply to single packets. Run one emulation per fabric at a time, and do not combine it with fault injection.
     pub fn emulate_links(&self, hosts: usize, profile: LinkProfile) -> Result<EmulatedLinks, FabricError> {
         profile.check()?;
         self.check_host(hosts.saturating_sub(1))?;
         if profile.loss > 0.0 || profile.bits_per_second.is_some() || !port::supports_udp_gso() {
-            (0..hosts).try_for_each(|i| self.cut_apart(i))?;
+            (0..hosts).try_for_each(|i| self.disable_gso(i))?;
         }
         let ports = self.switch.run(|| {
             let netlink = Netlink::open()?;

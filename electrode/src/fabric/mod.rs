@@ -6,11 +6,11 @@
 //!   switch: port0 ------- bridge ----- port1 ----- ...           (a namespace as well)
 //! ```
 //!
-//! Everything is in namespaces of its own: no interface, route or address is made in the namespace of the
-//! caller, not even for a moment. The namespaces are anonymous (see [`netns`]), so whatever way the process
-//! dies, SIGKILL included, the kernel removes them; children of [`NetNs::command`] die with it.
+//! No interface, route or address is ever created in the caller's namespace. The namespaces are anonymous
+//! (see [`netns`]), so the kernel removes them when the process exits, even on SIGKILL. Children started with
+//! [`NetNs::command`] die with the process.
 //!
-//! Needs root, or CAP_SYS_ADMIN and CAP_NET_ADMIN: ask [`available`].
+//! A fabric needs root, or CAP_SYS_ADMIN and CAP_NET_ADMIN. [`available`] checks this.
 //!
 //! ```no_run
 //! use electrode::fabric::{Fabric, FabricConfig};
@@ -59,11 +59,11 @@ const INTERFACE: &str = "eth0";
 /// Name of the bridge, in the namespace of the switch.
 const BRIDGE: &str = "switch0";
 
-/// How long a link may take to come up: it is a matter of a millisecond on an idle machine.
+/// A link comes up in about a millisecond on an idle machine.
 const LINK_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const LINK_UP_POLL: Duration = Duration::from_micros(200);
 
-/// Which addresses the hosts have.
+/// The hosts' address family.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Family {
     /// `10.76.0.(1+i)/24`.
@@ -73,21 +73,21 @@ pub enum Family {
     V6,
 }
 
-/// What a fabric should look like.
+/// The configuration of a [`Fabric`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FabricConfig {
-    /// How many hosts, 1 to [`FabricConfig::HOSTS_MAX`].
+    /// The number of hosts, from 1 to [`FabricConfig::HOSTS_MAX`].
     pub hosts: usize,
-    /// Their addresses.
+    /// The address family.
     pub family: Family,
-    /// Largest packet on every link; the kernel's default, 1500, if not given.
+    /// The MTU of every link. The default is 1500.
     pub mtu: Option<u32>,
-    /// Receive and transmit queues of every interface; the kernel's default, one in use, if not given.
+    /// The number of receive and transmit queues per interface. By default, one of each is in use.
     pub queues: Option<u32>,
 }
 
 impl FabricConfig {
-    /// Most hosts: a bridge has 1023 ports, 10.76.0.0/24 has 254 addresses.
+    /// The maximum number of hosts, limited by the addresses in 10.76.0.0/24.
     pub const HOSTS_MAX: usize = 254;
 }
 
@@ -99,9 +99,8 @@ impl Default for FabricConfig {
 
 /// A switch and its hosts.
 ///
-/// Dropping it lets go of their namespaces; the kernel then removes the links by itself, shortly after the
-/// call returns, unless a process or socket still lives in a namespace. The cables go with the switch, so a
-/// straggler is cut off in any case.
+/// Dropping it releases the namespaces. The kernel removes each one shortly afterwards, unless a process or
+/// socket still uses it. The links disappear with the switch, so such a process is disconnected in any case.
 #[derive(Debug)]
 pub struct Fabric {
     config: FabricConfig,
@@ -118,71 +117,70 @@ pub struct Host {
 }
 
 impl Host {
-    /// Its address.
+    /// Returns the host's IP address.
     pub fn addr(&self) -> IpAddr {
         self.addr
     }
 
-    /// Its hardware address.
+    /// Returns the host's MAC address.
     pub fn mac(&self) -> [u8; 6] {
         self.mac
     }
 
-    /// Name of the interface that has the address.
+    /// Returns the name of the host's interface.
     pub fn interface(&self) -> &'static str {
         INTERFACE
     }
 
-    /// Its namespace.
+    /// Returns the host's network namespace.
     pub fn netns(&self) -> &NetNs {
         &self.netns
     }
 }
 
 impl Fabric {
-    /// Makes the switch and the hosts; on return every host can reach every other.
+    /// Creates the switch and the hosts, and waits until all links are up.
     pub fn new(config: FabricConfig) -> Result<Self, FabricError> {
-        build::check(&config)?;
+        build::validate(&config)?;
         netns::on_thread("fabric", move || build::build(config))
     }
 
-    /// How it was configured.
+    /// Returns the configuration.
     pub fn config(&self) -> &FabricConfig {
         &self.config
     }
 
-    /// All hosts.
+    /// Returns all hosts.
     pub fn hosts(&self) -> &[Host] {
         &self.hosts
     }
 
-    /// Host `i`, from 0.
+    /// Returns host `i`, counting from 0.
     ///
     /// # Panics
-    /// If there are not that many.
+    /// Panics if `i` is out of range.
     pub fn host(&self, i: usize) -> &Host {
         &self.hosts[i]
     }
 
-    /// The namespace with the bridge in it.
+    /// Returns the namespace that contains the bridge.
     pub fn switch(&self) -> &NetNs {
         &self.switch
     }
 
-    /// Name of the bridge in the namespace of the switch.
+    /// Returns the name of the bridge.
     pub fn bridge_name(&self) -> &'static str {
         BRIDGE
     }
 
-    /// Name of the bridge's port to host `i`, in the namespace of the switch.
+    /// Returns the name of host `i`'s bridge port.
     pub fn port_name(&self, i: usize) -> String {
         port_name(i)
     }
 
-    /// Powers a host off or on as far as others can see: takes the bridge's port down or up.
+    /// Sets host `i`'s bridge port up or down, and waits until the change takes effect.
     ///
-    /// Down: the host hears nothing and nobody hears it, and its interface loses the carrier. Returns when
-    /// the change is in force.
+    /// While the port is down, the host's interface has no carrier, and other hosts see it as powered off.
     pub fn set_host_link(&self, i: usize, up: bool) -> Result<(), FabricError> {
         self.check_host(i)?;
         self.switch.run(|| {
@@ -190,14 +188,13 @@ impl Fabric {
             netlink.set_link(netlink.index_of(&port_name(i))?, up)?;
             if up { await_link(i, || netlink.port_forwards(&port_name(i))) } else { Ok(()) }
         })??;
-        // Its own end follows a moment later, and drops what is sent before.
+        // The host's end changes state slightly later, and drops packets until then.
         self.with_host(i, |netlink| {
             await_link(i, || if up { host_is_ready(netlink) } else { Ok(!netlink.is_up(INTERFACE)?) })
         })
     }
 
-    /// Makes host `i` forget the hardware addresses that it learned, as after a boot. Those set by
-    /// [`Fabric::pin_neighbours`] stay.
+    /// Flushes host `i`'s neighbour table, except for the entries of [`Fabric::pin_neighbours`].
     pub fn flush_neighbours(&self, i: usize) -> Result<(), FabricError> {
         let family = match self.config.family {
             Family::V4 => AddressFamily::Inet,
@@ -206,8 +203,7 @@ impl Fabric {
         self.with_host(i, |netlink| netlink.flush_neighbours(netlink.index_of(INTERFACE)?, family))
     }
 
-    /// Tells host `i` the hardware addresses of all others for good, so that no packet ever waits for
-    /// neighbour resolution.
+    /// Gives host `i` permanent neighbour entries for all other hosts, so that no packet waits for neighbour resolution.
     pub fn pin_neighbours(&self, i: usize) -> Result<(), FabricError> {
         self.with_host(i, |netlink| {
             let index = netlink.index_of(INTERFACE)?;
@@ -216,8 +212,8 @@ impl Fabric {
         })
     }
 
-    /// Gives every host a route for multicast, as `ip route add 224.0.0.0/4 dev eth0` would; IPv6 has one by itself. Broadcasts leave
-    /// without it, too, but the kernel then makes and frees a route for each.
+    /// Gives every host a multicast route, like `ip route add 224.0.0.0/4 dev eth0`. IPv6 already has one.
+    /// Broadcasts work without it, but the kernel then allocates and frees a route for each.
     pub fn with_multicast_routes(self) -> Result<Self, FabricError> {
         if self.config.family == Family::V4 {
             let route = |netlink: &Netlink| netlink.route_multicast(netlink.index_of(INTERFACE)?);
@@ -226,27 +222,27 @@ impl Fabric {
         Ok(self)
     }
 
-    /// Switches checksum offload of host `i`'s interface (as `ethtool -K eth0 tx on|off`): with it, which is
-    /// how it starts, packets travel between hosts with their checksum still to be filled in.
+    /// Sets checksum offload on host `i`'s interface, like `ethtool -K eth0 tx on|off`. It is on by default,
+    /// so packets travel between hosts with incomplete checksums.
     pub fn set_tx_checksum_offload(&self, i: usize, on: bool) -> Result<(), FabricError> {
         self.check_host(i)?;
         set_checksum_offload(&self.hosts[i].netns, INTERFACE, on)
     }
 
-    /// Does the same to the switch's port to host `i`. Without it the switch fills in what is missing, as a
-    /// network card would have, and host `i` sees checksums that are to be verified.
+    /// Sets checksum offload on host `i`'s bridge port. When it is off, the switch completes checksums as a
+    /// NIC would, and the host has to verify them.
     pub fn set_port_tx_checksum_offload(&self, i: usize, on: bool) -> Result<(), FabricError> {
         self.check_host(i)?;
         set_checksum_offload(&self.switch, &port_name(i), on)
     }
 
-    /// Has what leaves host `i` as one (UDP_SEGMENT) cut apart before it leaves, as in front of a network card: each
-    /// datagram then meets a hook of its own. Virtual cables carry it whole otherwise.
-    pub fn cut_apart(&self, i: usize) -> Result<(), FabricError> {
+    /// Makes host `i` segment its GSO batches before sending, so that the receiver's hook runs once per
+    /// datagram, as with a physical NIC. Otherwise, veth delivers each batch whole.
+    pub fn disable_gso(&self, i: usize) -> Result<(), FabricError> {
         self.with_host(i, |netlink| netlink.set_gso_max(INTERFACE, 1))
     }
 
-    /// Runs `work` with a connection to host `i`.
+    /// Runs `work` with a netlink socket in host `i`'s namespace.
     fn with_host(
         &self,
         i: usize,
@@ -267,7 +263,7 @@ impl Fabric {
     }
 }
 
-/// Whether virtual hosts can be made here, and if not, why: makes the smallest fabric and drops it.
+/// Checks whether virtual hosts are available, by creating and dropping a minimal fabric.
 pub fn available() -> Result<(), FabricError> {
     Fabric::new(FabricConfig { hosts: 1, ..FabricConfig::default() }).map(drop)
 }
@@ -276,7 +272,7 @@ fn set_checksum_offload(netns: &NetNs, interface: &str, on: bool) -> Result<(), 
     netns.run(|| {
         offload::set_tx_checksum(interface, on)
             .and_then(|()| offload::tx_checksum(interface))
-            .and_then(|is| if is == on { Ok(()) } else { Err(io::ErrorKind::Unsupported.into()) })
+            .and_then(|actual| if actual == on { Ok(()) } else { Err(io::ErrorKind::Unsupported.into()) })
             .map_err(|e| FabricError::kernel(format!("set checksum offload of {interface} to {on}"), e))
     })?
 }
@@ -288,7 +284,7 @@ fn port_name(i: usize) -> String {
 fn host_addr(family: Family, i: usize) -> (IpAddr, u8) {
     let number = i as u16 + 1;
     match family {
-        // `build::check` keeps it within the last byte.
+        // `build::validate` keeps it within the last byte.
         Family::V4 => (Ipv4Addr::new(10, 76, 0, number as u8).into(), 24),
         Family::V6 => (Ipv6Addr::new(0xfd76, 0, 0, 0, 0, 0, 0, number).into(), 64),
     }
@@ -299,12 +295,12 @@ fn host_is_ready(netlink: &Netlink) -> Result<bool, FabricError> {
     Ok(netlink.is_up(INTERFACE)? && netlink.addresses_are_ready(INTERFACE)?)
 }
 
-/// Waits for a change of a link that the kernel makes in a work queue of its own.
+/// Waits for a link change that the kernel applies asynchronously.
 fn await_link(host: usize, is_done: impl Fn() -> Result<bool, FabricError>) -> Result<(), FabricError> {
-    let since = Instant::now();
+    let started = Instant::now();
     while !is_done()? {
-        if since.elapsed() > LINK_UP_TIMEOUT {
-            return Err(FabricError::LinkNotUp { host, waited_ms: since.elapsed().as_millis() as u64 });
+        if started.elapsed() > LINK_UP_TIMEOUT {
+            return Err(FabricError::LinkNotUp { host, waited_ms: started.elapsed().as_millis() as u64 });
         }
         std::thread::sleep(LINK_UP_POLL);
     }

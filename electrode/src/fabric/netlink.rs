@@ -23,11 +23,10 @@ const REPLACE: u16 = NLM_F_CREATE | NLM_F_REPLACE;
 /// The loopback interface is the first of every namespace.
 pub(super) const LOOPBACK_INDEX: u32 = 1;
 
-/// A hardware address.
 pub(super) type Mac = [u8; 6];
 
 /// A veth pair of which one end is a port of the switch and the other a host's interface.
-pub(super) struct Cable<'a> {
+pub(super) struct VethPair<'a> {
     pub bridge: u32,
     pub port: &'a str,
     pub host: &'a NetNs,
@@ -81,15 +80,15 @@ impl Netlink {
 
     /// Adds a veth pair in one request, so that neither end is ever in a third namespace. Only the switch's
     /// end is up, because the kernel opens no end before both exist.
-    pub fn add_cable(&self, cable: &Cable<'_>) -> Result<(), FabricError> {
+    pub fn connect_host(&self, pair: &VethPair<'_>) -> Result<(), FabricError> {
         use LinkAttribute::{Address, Controller, Mtu, NetNsFd, NumRxQueues, NumTxQueues};
         let end = |name, mac: Mac, location| {
-            let sizes = [cable.mtu.map(Mtu), cable.queues.map(NumTxQueues), cable.queues.map(NumRxQueues)];
+            let sizes = [pair.mtu.map(Mtu), pair.queues.map(NumTxQueues), pair.queues.map(NumRxQueues)];
             named(name, sizes.into_iter().flatten().chain([Address(mac.to_vec()), location]))
         };
-        let host = end(cable.interface, cable.host_mac, NetNsFd(cable.host.as_fd().as_raw_fd()));
-        let port = end(cable.port, cable.port_mac, Controller(cable.bridge));
-        self.add_link(cable.port, with_state(port, true), InfoData::Veth(InfoVeth::Peer(host)))
+        let host = end(pair.interface, pair.host_mac, NetNsFd(pair.host.as_fd().as_raw_fd()));
+        let port = end(pair.port, pair.port_mac, Controller(pair.bridge));
+        self.add_link(pair.port, with_state(port, true), InfoData::Veth(InfoVeth::Peer(host)))
     }
 
     /// Adds a veth pair with both ends in this namespace, both up.
@@ -169,7 +168,6 @@ impl Netlink {
         self.change(Message::NewRoute(route), REPLACE, "add a route for multicast")
     }
 
-    /// The number of the interface with this name.
     pub fn index_of(&self, name: &str) -> Result<u32, FabricError> {
         Ok(self.link(name)?.header.index)
     }

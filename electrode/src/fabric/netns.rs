@@ -1,8 +1,8 @@
-//! Anonymous network namespaces: they have no name, so they live only as long as somebody holds them.
+//! Anonymous network namespaces, which exist only while they are referenced.
 //!
-//! What holds one: the descriptor in [`NetNs`], the threads and processes inside it, and its sockets. A named
-//! namespace (`ip netns`) survives SIGKILL of whoever made it, because its name is a mount; one of these
-//! does not. The kernel takes it apart in a work queue of its own shortly after the last holder is gone.
+//! The references are the descriptor in [`NetNs`], and the threads, processes and sockets in the namespace.
+//! The kernel destroys it shortly after the last one is gone. In contrast, a named namespace (`ip netns`) is
+//! a mount, which survives if its creator is killed.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -22,8 +22,8 @@ const THREAD_NETNS: &str = "/proc/thread-self/ns/net";
 
 /// A network namespace, held open.
 ///
-/// Dropping it lets go of the namespace; the kernel destroys it, with all links in it, once nothing else
-/// holds it. The descriptor is close-on-exec, so children do not keep it by accident.
+/// Dropping it releases the namespace. The kernel destroys the namespace and its links once there is no other
+/// reference. The descriptor is close-on-exec, so children do not keep it by accident.
 #[derive(Debug)]
 pub struct NetNs {
     // Shared only with commands that are still to be spawned (`confine`).
@@ -31,14 +31,12 @@ pub struct NetNs {
 }
 
 impl NetNs {
-    /// Makes a new, empty namespace (with a loopback interface that is down).
-    ///
-    /// The calling thread stays where it is: a thread of its own makes the namespace and ends.
+    /// Creates an empty namespace whose loopback interface is down. The calling thread does not enter it.
     pub fn new() -> Result<Self, FabricError> {
         on_thread("netns-new", Self::unshare_current_thread)
     }
 
-    /// The namespace in which the calling thread is.
+    /// Opens the calling thread's namespace.
     pub fn current() -> Result<Self, FabricError> {
         Self::open(Path::new(THREAD_NETNS))
     }
@@ -61,10 +59,9 @@ impl NetNs {
         Self::current()
     }
 
-    /// Runs `work` on a thread of its own inside the namespace and waits for it.
+    /// Runs `work` on a new thread inside the namespace, and waits for it.
     ///
-    /// A socket that is opened in `work` stays in the namespace wherever it is used later. A panic of
-    /// `work` goes on in the caller.
+    /// A socket opened in `work` stays in the namespace wherever it is used later. A panic in `work` propagates to the caller.
     pub fn run<T, F>(&self, work: F) -> Result<T, FabricError>
     where
         F: FnOnce() -> T + Send,
@@ -78,14 +75,14 @@ impl NetNs {
 
     /// Moves the calling thread, and no other, into the namespace.
     ///
-    /// Threads and processes that it starts from then on begin there. To move a whole program, call it
-    /// first thing in `main`.
+    /// Threads and processes that it starts afterwards inherit the namespace. To move a whole program, call
+    /// this at the start of `main`.
     pub fn enter_current_thread(&self) -> Result<(), FabricError> {
         enter(self.file.as_fd()).map_err(|e| FabricError::kernel("enter a network namespace", e))
     }
 
-    /// A path by which other processes (with the right to look into this one) can open the namespace, for
-    /// [`enter_path`] or `nsenter --net=`. Valid while this value lives.
+    /// Returns a path for [`enter_path`] or `nsenter --net=`. It is valid while this value lives, for
+    /// processes that may inspect this one.
     pub fn path(&self) -> PathBuf {
         PathBuf::from(format!("/proc/{}/fd/{}", std::process::id(), self.file.as_raw_fd()))
     }
@@ -97,8 +94,7 @@ impl NetNs {
         Ok(file.metadata().map_err(describe)?.ino())
     }
 
-    /// A command for `program` that starts inside the namespace and dies with this process;
-    /// see [`NetNs::confine`].
+    /// Returns a command that runs `program` inside the namespace and dies with this process. See [`NetNs::confine`].
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
         self.confine(&mut command);

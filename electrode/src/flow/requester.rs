@@ -1,4 +1,4 @@
-//! The receiving side of a transfer that it drives by requests.
+//! Flow control for a transfer that the receiver drives with range requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -73,18 +73,18 @@ impl Requester {
         }
     }
 
-    /// Everything before this position has arrived.
+    /// Returns the position before which everything has arrived.
     pub fn received(&self) -> u64 {
         self.open.values().next().map_or(self.next, |request| request.start)
     }
 
-    /// When a request is repeated unless its response arrives, if any is in flight.
+    /// Returns the time of the next retransmission, or `None` if no request is in flight.
     pub fn deadline(&self) -> Option<u64> {
         let oldest = &self.open[self.in_flight.values().next()?];
         Some(self.probe_at()?.min(self.lost_at(oldest)))
     }
 
-    /// When a request counts as lost because later ones were answered.
+    /// Returns when a request counts as lost because later ones were answered.
     fn lost_at(&self, request: &Request) -> u64 {
         match self.answered.saturating_sub(request.number) {
             0 => u64::MAX,
@@ -183,7 +183,7 @@ impl Requester {
         self.ack_elicited_at = now;
     }
 
-    /// A response holds these positions. Returns whether it adds to an open request, in which case the caller must keep it.
+    /// Records a response for `range`. Returns whether it adds to an open request, in which case the caller must keep it.
     pub fn on_received(&mut self, now: u64, range: Range<u64>) -> bool {
         let (mut position, mut is_useful) = (range.start, false);
         while position < range.end
@@ -199,9 +199,10 @@ impl Requester {
             }
             self.early.insert(start, range.end);
             let first = request.start;
-            while let Some((&start, &reach)) = self.early.range(first..=request.start.min(end - 1)).next() {
+            while let Some((&start, &early_end)) = self.early.range(first..=request.start.min(end - 1)).next()
+            {
                 self.early.remove(&start);
-                request.start = request.start.max(reach);
+                request.start = request.start.max(early_end);
             }
             is_useful = true;
             self.probe = self.probe.filter(|_| request.is_ambiguous);

@@ -32,12 +32,12 @@ impl Rtt {
         };
     }
 
-    /// The smoothed round-trip time, or `None` before the first sample.
+    /// Returns the smoothed round-trip time, or `None` before the first sample.
     pub fn smoothed_ns(&self) -> Option<u64> {
         (self.smoothed > 0).then_some(self.smoothed)
     }
 
-    /// How long to wait for a response (the probe timeout), or `None` before the first sample.
+    /// Returns how long to wait for a response (the probe timeout), or `None` before the first sample.
     pub fn timeout_ns(&self) -> Option<u64> {
         Some(self.smoothed_ns()? + (4 * self.variation).max(GRANULARITY_NS))
     }
@@ -47,7 +47,7 @@ impl Rtt {
         (self.smoothed.max(self.latest) * 9 / 8).max(GRANULARITY_NS)
     }
 
-    /// Whether packets spend longer in queues than on the path.
+    /// Returns whether packets spend longer in queues than on the path.
     pub(super) fn is_inflated(&self) -> bool {
         self.latest > 2 * self.min + GRANULARITY_NS
     }

@@ -15,7 +15,7 @@ struct Packet {
     bytes: u64,
     sent_at: u64,
     /// A retransmission of it is in flight.
-    is_repeated: bool,
+    is_resent: bool,
 }
 
 /// Tracks the packets in flight to one peer, and decides what may be sent and what was lost.
@@ -32,7 +32,7 @@ pub struct Sender {
     packets: VecDeque<Packet>,
     bytes: u64,
     lost: BTreeSet<u64>,
-    repeated_bytes: u64,
+    resent_bytes: u64,
     /// The acks of packets up to this number may have waited for a retransmission.
     ambiguous_upto: Option<u64>,
     acked_at: u64,
@@ -50,7 +50,7 @@ impl Sender {
             packets: VecDeque::new(),
             bytes: 0,
             lost: BTreeSet::new(),
-            repeated_bytes: 0,
+            resent_bytes: 0,
             ambiguous_upto: None,
             acked_at: 0,
             timeouts: 0,
@@ -63,37 +63,37 @@ impl Sender {
         *self = Self { rtt: self.rtt, ..Self::new(self.limits) };
     }
 
-    /// The time from sending a packet to its ack, including the peer's processing.
+    /// Returns the estimated time from sending a packet to its ack, including the peer's processing.
     pub fn rtt(&self) -> &Rtt {
         &self.rtt
     }
 
-    /// The congestion window. The bytes in flight can exceed it by one packet, or by more after it has shrunk.
+    /// Returns the congestion window. The bytes in flight can exceed it by one packet, or by more after it has shrunk.
     pub fn window_bytes(&self) -> u64 {
         self.window.bytes()
     }
 
-    /// The bytes that were sent and not acknowledged.
+    /// Returns the bytes that were sent and not acknowledged.
     pub fn bytes_in_flight(&self) -> u64 {
         self.bytes
     }
 
-    /// Whether a new packet may be sent.
+    /// Returns whether a new packet may be sent.
     pub fn has_room(&self) -> bool {
         self.bytes < self.window.bytes()
     }
 
-    /// Whether any packet waits for its retransmission.
+    /// Returns whether any packet waits for its retransmission.
     pub fn has_lost(&self) -> bool {
         !self.lost.is_empty()
     }
 
-    /// How long to wait for progress, including the backoff.
+    /// Returns how long to wait for progress, including the backoff.
     pub fn timeout_ns(&self) -> u64 {
         self.limits.timeout_ns(&self.rtt, self.doublings)
     }
 
-    /// The timeouts since the peer last responded.
+    /// Returns the number of timeouts since the peer last responded.
     pub fn timeouts(&self) -> u32 {
         self.timeouts
     }
@@ -105,7 +105,7 @@ impl Sender {
     /// Panics if `number` is not above those in flight.
     pub fn on_sent(&mut self, now: u64, number: u64, bytes: u32) {
         assert!(self.newest() < Some(number), "packet numbers must increase");
-        self.packets.push_back(Packet { number, bytes: bytes.into(), sent_at: now, is_repeated: false });
+        self.packets.push_back(Packet { number, bytes: bytes.into(), sent_at: now, is_resent: false });
         self.bytes += u64::from(bytes);
         self.window.on_sent(self.bytes);
     }
@@ -117,8 +117,8 @@ impl Sender {
             && let Some(packet) = self.packets.pop_front()
         {
             self.bytes -= packet.bytes;
-            self.repeated_bytes -= if packet.is_repeated { packet.bytes } else { 0 };
-            let is_ambiguous = self.lost.remove(&packet.number) || packet.is_repeated;
+            self.resent_bytes -= if packet.is_resent { packet.bytes } else { 0 };
+            let is_ambiguous = self.lost.remove(&packet.number) || packet.is_resent;
             self.window.on_ack(packet.sent_at, packet.bytes);
             newest = (!is_ambiguous).then_some(packet);
         }
@@ -132,8 +132,8 @@ impl Sender {
     /// The peer lacks these packets and has a later one. They are lost, unless a retransmission may still be on its way.
     pub fn on_gap(&mut self, now: u64, numbers: RangeInclusive<u64>) {
         for index in self.indexes(numbers) {
-            let Packet { sent_at, is_repeated, .. } = self.packets[index];
-            if (!is_repeated || self.is_overdue(now, sent_at)) && self.mark_lost(index) {
+            let Packet { sent_at, is_resent, .. } = self.packets[index];
+            if (!is_resent || self.is_overdue(now, sent_at)) && self.mark_lost(index) {
                 self.window.on_loss(now, sent_at, self.bytes);
                 (self.ambiguous_upto, self.doublings) = (self.newest(), 0);
             }
@@ -145,9 +145,9 @@ impl Sender {
     pub fn on_missing(&mut self, now: u64, numbers: RangeInclusive<u64>) {
         let indexes = self.indexes(numbers);
         for index in indexes.clone() {
-            let Packet { sent_at, is_repeated, .. } = self.packets[index];
+            let Packet { sent_at, is_resent, .. } = self.packets[index];
             let is_probe = index == indexes.start || index + 1 == indexes.end;
-            if (is_repeated || is_probe) && self.is_overdue(now, sent_at.max(self.acked_at)) {
+            if (is_resent || is_probe) && self.is_overdue(now, sent_at.max(self.acked_at)) {
                 self.mark_lost(index);
             }
         }
@@ -165,7 +165,7 @@ impl Sender {
     /// Returns whether the packet was not marked before.
     fn mark_lost(&mut self, index: usize) -> bool {
         let packet = &mut self.packets[index];
-        self.repeated_bytes -= if std::mem::take(&mut packet.is_repeated) { packet.bytes } else { 0 };
+        self.resent_bytes -= if std::mem::take(&mut packet.is_resent) { packet.bytes } else { 0 };
         self.timeouts = 0;
         self.lost.insert(packet.number)
     }
@@ -176,13 +176,13 @@ impl Sender {
     pub fn next_retransmission(&mut self, now: u64) -> Option<u64> {
         let number = *self.lost.first()?;
         let index = self.packets.partition_point(|packet| packet.number < number);
-        if index > 0 && self.repeated_bytes >= self.window.bytes() {
+        if index > 0 && self.resent_bytes >= self.window.bytes() {
             return None;
         }
         let packet = &mut self.packets[index];
-        (packet.sent_at, packet.is_repeated) = (now, true);
-        self.repeated_bytes += packet.bytes;
-        self.window.on_sent(self.repeated_bytes);
+        (packet.sent_at, packet.is_resent) = (now, true);
+        self.resent_bytes += packet.bytes;
+        self.window.on_sent(self.resent_bytes);
         self.lost.pop_first()
     }
 

@@ -1,3 +1,5 @@
+//! Tests of loss recovery and congestion control, over a simulated bottleneck.
+
 use std::collections::{BTreeSet, VecDeque};
 
 use super::*;
@@ -111,8 +113,8 @@ fn pull(link: &mut Link) -> u64 {
 }
 
 #[test]
-fn transfers_fill_the_link_and_repeat_little() {
-    // 10 MB each: the link, the longest time and the most packets.
+fn transfers_fill_link_with_few_retransmissions() {
+    // Each case transfers 10 MB: (link, maximum duration, maximum packets sent).
     for (link, ms_max, sent_max) in [
         (Link::new(0, 100, 10_000, 0), 120, 10_000),
         (Link::new(30, 100, 10_000, 0), 450, 10_050),
@@ -227,7 +229,7 @@ fn reordered_responses_complete_a_request() {
 }
 
 #[test]
-fn responses_that_nobody_requested_are_refused() {
+fn unrequested_responses_are_rejected() {
     let mut requester = Requester::new(limits(), 10);
     assert_eq!(requester.next_request(0, 20, 100, BYTES), Some(10..20));
     for range in [0..10, 10..10, 20..30, u64::MAX - 1..u64::MAX] {

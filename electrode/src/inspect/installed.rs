@@ -1,5 +1,4 @@
-//! Electrode's endpoints on the hooks of this network namespace: who they are, how their gate stands, what
-//! they have counted.
+//! Lists the endpoints that are attached in this network namespace, with their identities, gates and counters.
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
@@ -18,65 +17,65 @@ use crate::config::Offloads;
 use crate::error::{Error, Result};
 use crate::words::{GateState, GateWord};
 
-/// One endpoint whose programs are on hooks.
+/// An endpoint with attached programs.
 #[derive(Clone, Debug, Serialize)]
 pub struct Installed {
-    /// Its programs.
+    /// The attached programs.
     pub attachments: Vec<Attachment>,
-    /// Who holds it; nobody does if its process died.
+    /// The processes that have the endpoint open. There are none after a crash.
     pub owners: Owners,
-    /// Who it is; `None` if another version of the library loaded it.
+    /// The endpoint's identity, or `None` if another version of the library loaded it.
     pub identity: Option<Identity>,
-    /// Its gate; `None` as above.
+    /// The state of the gate, or `None` for another version.
     pub gate: Option<Gate>,
-    /// Verdicts so far, all CPUs together; empty as above.
+    /// Verdict counters summed over all CPUs, or empty for another version.
     #[serde(serialize_with = "by_name")]
     pub counters: Vec<(Verdict, u64)>,
 }
 
-/// Who an endpoint is.
+/// An endpoint's identity and load-time settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Identity {
     /// Consensus group.
     pub group: u32,
-    /// Own index.
+    /// The endpoint's member index.
     pub member: u8,
     /// Size of the group.
     pub members: u8,
-    /// Own address.
+    /// The endpoint's address.
     pub addr: SocketAddr,
-    /// This life of the replica.
+    /// The endpoint's incarnation.
     pub incarnation: u32,
-    /// Its group has keys (F4); which ones, nobody tells.
+    /// Whether packets are authenticated (F4). The keys are never reported.
     pub authenticated: bool,
-    /// What the kernel does for it.
+    /// The enabled offloads.
     pub offloads: Offloads,
 }
 
-/// How a gate stands.
+/// The state of a gate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Gate {
     /// `frozen`, `follow` or `lead`.
     pub state: &'static str,
-    /// Number of this opening.
+    /// The epoch, which changes each time the gate opens.
     pub epoch: u16,
-    /// View of this opening, or of the last one if it is frozen.
+    /// The current view, or the last one if the gate is frozen.
     pub view: u64,
     /// Leader of that view.
     pub leader: u8,
-    /// Its tail: last op in the kernel's log.
+    /// The tail, which is the last op in the kernel log.
     pub op: u64,
-    /// Milliseconds until its lease runs out, below zero: since it has. `None`: it needs no lease (F2).
+    /// Milliseconds until the gate lease expires (F2). Negative once it has expired, and `None` if no lease is needed.
     pub lease_ms: Option<i64>,
 }
 
-/// Inode of this thread's network namespace, as `readlink /proc/PID/ns/net` shows it.
+/// Returns the inode of this thread's network namespace, as shown by `readlink /proc/PID/ns/net`.
 pub fn network_namespace() -> Result<u64> {
     let namespace = std::fs::metadata("/proc/thread-self/ns/net");
     Ok(namespace.map_err(Error::io("inspecting /proc/thread-self/ns/net"))?.ino())
 }
 
-/// Endpoints whose programs are on hooks of this network namespace. Needs CAP_SYS_ADMIN and CAP_NET_ADMIN.
+/// Lists the endpoints with attached programs in this network namespace. Needs CAP_SYS_ADMIN and CAP_NET_ADMIN.
 pub fn installed() -> Result<Vec<Installed>> {
     crate::backend::ebpf::object::quiet_libbpf();
     let capabilities = crate::privileges::capabilities::Capabilities::probe();
@@ -92,18 +91,18 @@ pub fn installed() -> Result<Vec<Installed>> {
     let holders = Holders::read(Path::new("/proc")).map_err(Error::io("reading /proc"))?;
     let mut found: Vec<(u32, Installed)> = Vec::new();
     for attachment in attachments()?.into_iter().filter(|a| a.electrode) {
-        // It may have gone since it was listed.
+        // The program may have been unloaded since it was listed.
         let Ok(program) = Program::by_id(attachment.program_id) else { continue };
         let Some(maps) = Maps::of(&program) else { continue };
         let id = maps.control_id;
         if !found.iter().any(|(known, _)| *known == id) {
             found.push((id, describe(&maps)));
         }
-        let (_, endpoint) = found.iter_mut().find(|(known, _)| *known == id).expect("just put there");
+        let (_, endpoint) = found.iter_mut().find(|(known, _)| *known == id).expect("inserted above");
         endpoint.attachments.push(attachment);
     }
     for (control_id, endpoint) in &mut found {
-        // The constants and scratch maps are nobody's to hold; the control map the owner keeps open.
+        // The owner keeps the control map open, but not the constants or scratch maps.
         let programs: Vec<_> = endpoint.attachments.iter().map(|a| a.program_id).collect();
         endpoint.owners = holders.owners(&programs, &[*control_id]);
     }
@@ -112,7 +111,7 @@ pub fn installed() -> Result<Vec<Installed>> {
 
 fn describe(maps: &Maps) -> Installed {
     let params = maps.params();
-    // The programs may be made for more.
+    // `params.members` is a capacity, which may exceed the current number.
     let members =
         maps.config().map(|config| config.members.iter().filter(|member| member.port_be != 0).count() as u8);
     let leased = params.as_ref().is_some_and(|p| p.lease_required != 0);
@@ -126,7 +125,7 @@ fn describe(maps: &Maps) -> Installed {
         identity: params
             .as_ref()
             .map(identity)
-            .map(|it| Identity { members: members.unwrap_or(it.members), ..it }),
+            .map(|loaded| Identity { members: members.unwrap_or(loaded.members), ..loaded }),
         counters: maps.counters().unwrap_or_default(),
     }
 }
@@ -164,8 +163,11 @@ fn gate(control: &elec_control, config: &elec_config, leased: bool, now_ns: u64)
     }
 }
 
-fn by_name<S: Serializer>(counters: &[(Verdict, u64)], to: S) -> std::result::Result<S::Ok, S::Error> {
-    to.collect_map(counters.iter().map(|(verdict, count)| (verdict.name(), count)))
+fn by_name<S: Serializer>(
+    counters: &[(Verdict, u64)],
+    serializer: S,
+) -> std::result::Result<S::Ok, S::Error> {
+    serializer.collect_map(counters.iter().map(|(verdict, count)| (verdict.name(), count)))
 }
 
 #[cfg(test)]
@@ -174,7 +176,7 @@ mod tests {
     use crate::types::{Epoch, OpNumber};
 
     #[test]
-    fn an_endpoint_is_known_by_its_constants() {
+    fn identity_is_read_from_params() {
         let params = elec_params {
             group: 3,
             slf: 1,
@@ -191,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_counts_down_and_past_zero() {
+    fn lease_counts_down_past_zero() {
         let word = GateWord { state: GateState::Follow, busy: false, epoch: Epoch(4), op: OpNumber(9) };
         let control = elec_control { gate: word.pack(), lease_ns: 5_000_000_000, ..Default::default() };
         let config = elec_config { view: 12, leader: 2, ..Default::default() };

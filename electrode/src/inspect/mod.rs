@@ -1,7 +1,7 @@
-//! What is on the hooks of this network namespace now: anybody's programs, Electrode's endpoints among them,
-//! and what a process that died has left.
+//! Lists the BPF programs that are attached in this network namespace, including those of other software and
+//! those left by a crash.
 //!
-//! Reading is all that happens here, but for `sweep`, which removes what is ours and nobody's.
+//! Everything here is read-only except `sweep`, which removes Electrode's orphaned filters.
 
 #[cfg(ebpf)]
 mod installed;
@@ -38,7 +38,7 @@ pub enum AttachedTo {
     Xdp,
     /// XDP in the stack.
     XdpGeneric,
-    /// XDP on the card.
+    /// XDP on the NIC.
     XdpOffload,
     /// TC by a tcx link (or program).
     Tcx,
@@ -47,7 +47,7 @@ pub enum AttachedTo {
 }
 
 impl AttachedTo {
-    /// Name in reports.
+    /// Returns the name used in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Xdp => "xdp",
@@ -62,19 +62,19 @@ impl AttachedTo {
 /// A program on a hook.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Attachment {
-    /// Interface.
+    /// The interface's name.
     pub interface: String,
-    /// Its kernel index.
+    /// The interface's index.
     pub ifindex: u32,
-    /// Mechanism.
+    /// The hook.
     pub hook: AttachedTo,
     /// Which packets it sees.
     pub direction: Direction,
     /// Program id, as `bpftool prog` lists it.
     pub program_id: u32,
-    /// Name of the program; `None` without the right to look.
+    /// The program's name, or `None` if reading it is not permitted.
     pub program: Option<String>,
-    /// One of Electrode's, by the names of the program and of its maps.
+    /// Whether the program is Electrode's, judging by its name and its maps.
     pub electrode: bool,
     /// Handle and priority of a clsact filter.
     #[serde(skip)]
@@ -96,11 +96,10 @@ impl fmt::Display for Attachment {
     }
 }
 
-/// Programs on the hooks of one interface. tcx can be listed only with privileges, and in a build with
-/// kernel programs.
+/// Lists the programs attached to an interface. Listing tcx programs needs privileges and the feature `ebpf`.
 pub fn on_interface(interface: &Interface) -> Result<Vec<Attachment>> {
     let attachment = |hook, direction, program_id, filter, name: Option<String>| {
-        let known = look_at(program_id);
+        let known = identify(program_id);
         Attachment {
             interface: interface.name.clone(),
             ifindex: interface.index,
@@ -123,7 +122,7 @@ pub fn on_interface(interface: &Interface) -> Result<Vec<Attachment>> {
     }
     #[cfg(ebpf)]
     for direction in [Direction::Ingress, Direction::Egress] {
-        // Kernels before 6.6 have no such hook, and others may not look.
+        // The query fails before Linux 6.6, and without privileges.
         let ids = tcx::programs(interface.index, direction).unwrap_or_default();
         found.extend(ids.into_iter().map(|id| attachment(AttachedTo::Tcx, direction, id, None, None)));
     }
@@ -132,14 +131,14 @@ pub fn on_interface(interface: &Interface) -> Result<Vec<Attachment>> {
         .map_err(Error::io("listing clsact filters"))?;
     for ClsactFilter { direction, handle, priority, program } in filters {
         if let Some(program) = program {
-            let place = Some((handle, priority));
-            found.push(attachment(AttachedTo::Clsact, direction, program.id, place, Some(program.name)));
+            let filter_id = Some((handle, priority));
+            found.push(attachment(AttachedTo::Clsact, direction, program.id, filter_id, Some(program.name)));
         }
     }
     Ok(found)
 }
 
-/// Programs on all hooks of this thread's network namespace.
+/// Lists the programs attached to all interfaces of this thread's network namespace.
 pub fn attachments() -> Result<Vec<Attachment>> {
     let mut found = Vec::new();
     for interface in Interface::all()? {
@@ -148,16 +147,16 @@ pub fn attachments() -> Result<Vec<Attachment>> {
     Ok(found)
 }
 
-/// Name of a program and whether it is one of Electrode's; `None` without the right to look.
+/// Returns a program's name and whether it is Electrode's, or `None` without privileges.
 #[cfg(ebpf)]
-fn look_at(program_id: u32) -> Option<(String, bool)> {
+fn identify(program_id: u32) -> Option<(String, bool)> {
     let program = object::Program::by_id(program_id).ok()?;
     let electrode = object::is_electrode(&program);
     Some((program.name, electrode))
 }
 
 #[cfg(not(ebpf))]
-fn look_at(_program_id: u32) -> Option<(String, bool)> {
+fn identify(_program_id: u32) -> Option<(String, bool)> {
     None
 }
 
@@ -166,14 +165,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn loopback_can_be_asked_without_privileges() {
+    fn listing_loopback_needs_no_privileges() {
         let lo = Interface::all().unwrap().into_iter().find(|i| i.loopback).unwrap();
         let found = on_interface(&lo).unwrap();
         assert!(found.iter().all(|a| !a.electrode), "no endpoint is ever on lo: {found:?}");
     }
 
     #[test]
-    fn an_attachment_reads_well() {
+    fn attachment_display() {
         let mut attachment = Attachment {
             interface: "eth0".into(),
             ifindex: 2,

@@ -1,4 +1,4 @@
-//! Programs and maps by id, as the kernel describes them. Needs CAP_SYS_ADMIN.
+//! Opens and reads BPF programs and maps by ID. Needs CAP_SYS_ADMIN.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -12,7 +12,7 @@ use crate::libbpf::{check, owned_fd};
 
 /// Programs that this library attaches.
 const PROGRAMS: [&str; 3] = ["elec_tx", "elec_rx_tc", "elec_rx_xdp"];
-/// A map that each of them uses; its id tells endpoints apart.
+/// All of these programs use this map, so its ID identifies the endpoint.
 const CONTROL: &str = "elec_control";
 const CONFIG: &str = "elec_config";
 const COUNTERS: &str = "elec_counters";
@@ -68,8 +68,9 @@ impl ObjectKind {
     }
 }
 
-/// Which of these objects the kernel has still got. It gives an id to nothing else for a long time. An error if the
-/// kernel does not say, for want of rights perhaps.
+/// Returns the `ids` whose objects still exist. The kernel reuses an ID only after wrapping around.
+///
+/// Fails if the objects cannot be queried, for example without privileges.
 pub fn still_loaded(kind: ObjectKind, ids: impl IntoIterator<Item = u32>) -> io::Result<Vec<u32>> {
     let mut found = Vec::new();
     for id in ids {
@@ -82,7 +83,7 @@ pub fn still_loaded(kind: ObjectKind, ids: impl IntoIterator<Item = u32>) -> io:
     Ok(found)
 }
 
-/// Ours by name, and by the map that it uses: a name alone could be anybody's.
+/// Also checks for the control map, because an unrelated program could have the same name.
 pub(super) fn is_electrode(program: &Program) -> bool {
     PROGRAMS.contains(&program.name.as_str()) && Maps::of(program).is_some()
 }
@@ -117,29 +118,29 @@ impl Maps {
 
     /// The endpoint's constants; `None` if another version of the library laid them out.
     pub fn params(&self) -> Option<elec_params> {
-        let bytes = first(self.constants.as_ref()?)?;
+        let bytes = first_value(self.constants.as_ref()?)?;
         (bytes.len() == size_of::<rodata>())
-            // SAFETY: as many bytes as the struct has, which is integers alone.
+            // SAFETY: the size matches, and the struct contains only integers.
             .then(|| unsafe { bytes.as_ptr().cast::<rodata>().read_unaligned() }.elec_params)
     }
 
-    /// A copy of the endpoint's words.
+    /// Returns a copy of the control map.
     pub fn control(&self) -> Option<elec_control> {
-        let bytes = first(&self.control)?;
+        let bytes = first_value(&self.control)?;
         (bytes.len() == size_of::<elec_control>())
-            // SAFETY: as many bytes as the struct has, which is integers alone.
+            // SAFETY: the size matches, and the struct contains only integers.
             .then(|| unsafe { bytes.as_ptr().cast::<elec_control>().read_unaligned() })
     }
 
-    /// A copy of the configuration of its last opening.
+    /// Returns the configuration with which the gate was last opened.
     pub fn config(&self) -> Option<elec_config> {
-        let bytes = first(self.config.as_ref()?)?;
+        let bytes = first_value(self.config.as_ref()?)?;
         (bytes.len() == size_of::<elec_config>())
-            // SAFETY: as many bytes as the struct has, which is integers alone.
+            // SAFETY: the size matches, and the struct contains only integers.
             .then(|| unsafe { bytes.as_ptr().cast::<elec_config>().read_unaligned() })
     }
 
-    /// Counters of all verdicts, all CPUs together.
+    /// Returns the verdict counters, summed over all CPUs.
     pub fn counters(&self) -> Option<Vec<(Verdict, u64)>> {
         let counters = self.counters.as_ref()?;
         if counters.value_size() as usize != Verdict::ALL.len() * 8 {
@@ -149,6 +150,6 @@ impl Maps {
     }
 }
 
-fn first(map: &MapHandle) -> Option<Vec<u8>> {
+fn first_value(map: &MapHandle) -> Option<Vec<u8>> {
     map.lookup(&0u32.to_ne_bytes(), MapFlags::ANY).ok().flatten()
 }

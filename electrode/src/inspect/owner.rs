@@ -1,4 +1,4 @@
-//! Which process holds a program, link or map, as far as /proc shows it.
+//! Searches /proc for the processes that have a BPF program, link or map open.
 
 use std::collections::HashMap;
 use std::fs;
@@ -10,13 +10,13 @@ use serde::Serialize;
 /// A process.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct Process {
-    /// Its id, as this process sees it.
+    /// The process ID, in the caller's PID namespace.
     pub pid: u32,
-    /// Its name.
+    /// The command name.
     pub name: String,
 }
 
-/// Who holds an endpoint.
+/// The processes that have an endpoint open.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Owners {
     /// Processes that hold one of its maps, programs or links.
@@ -25,7 +25,7 @@ pub struct Owners {
     pub unreadable: usize,
 }
 
-/// Holders of all BPF objects, by kind and id; read once for many questions.
+/// The processes that hold each program and map, from one scan of /proc.
 #[derive(Default)]
 pub(super) struct Holders {
     by_program: HashMap<u32, Vec<Process>>,
@@ -34,7 +34,7 @@ pub(super) struct Holders {
 }
 
 impl Holders {
-    /// Reads /proc; this process itself, which looks at objects by opening them, is left out.
+    /// Scans /proc. Skips this process, which opens the objects in order to inspect them.
     pub fn read(proc: &Path) -> io::Result<Self> {
         let mut holders = Self::default();
         for entry in fs::read_dir(proc)?.filter_map(Result::ok) {
@@ -49,14 +49,15 @@ impl Holders {
     fn add(&mut self, dir: &Path, pid: u32) -> io::Result<()> {
         let fds = match fs::read_dir(dir.join("fd")) {
             Ok(fds) => fds,
-            // It has ended.
+            // The process has exited.
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(e) => return Err(e),
         };
         let mut process = None;
         for fd in fds.filter_map(Result::ok) {
-            let is_bpf = fs::read_link(fd.path())
-                .is_ok_and(|to| to.to_str().is_some_and(|to| to.starts_with("anon_inode:bpf")));
+            let is_bpf = fs::read_link(fd.path()).is_ok_and(|target| {
+                target.to_str().is_some_and(|target| target.starts_with("anon_inode:bpf"))
+            });
             if !is_bpf {
                 continue;
             }
@@ -68,7 +69,7 @@ impl Holders {
             // A link names its program, too.
             let tables = [("prog_id", &mut self.by_program), ("map_id", &mut self.by_map)];
             for (field, table) in tables {
-                if let Some(id) = number(&info, field) {
+                if let Some(id) = parse_field(&info, field) {
                     let holders = table.entry(id).or_default();
                     if !holders.contains(process) {
                         holders.push(process.clone());
@@ -79,7 +80,7 @@ impl Holders {
         Ok(())
     }
 
-    /// Who holds one of these.
+    /// Returns the processes that hold any of these programs or maps.
     pub fn owners(&self, programs: &[u32], maps: &[u32]) -> Owners {
         let by_program = programs.iter().filter_map(|id| self.by_program.get(id));
         let by_map = maps.iter().filter_map(|id| self.by_map.get(id));
@@ -90,8 +91,8 @@ impl Holders {
     }
 }
 
-/// A field of a file in fdinfo.
-fn number(info: &str, field: &str) -> Option<u32> {
+/// Parses a numeric field of an fdinfo file.
+fn parse_field(info: &str, field: &str) -> Option<u32> {
     let value = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))?;
     value.trim().parse().ok()
 }
@@ -103,9 +104,9 @@ mod tests {
     #[test]
     fn fields_are_found_by_their_whole_name() {
         let info = "pos:\t0\nflags:\t02\nlink_type:\ttcx\nlink_id:\t3\nprog_id:\t41\n";
-        assert_eq!(number(info, "prog_id"), Some(41));
-        assert_eq!(number(info, "map_id"), None);
-        assert_eq!(number(info, "prog"), None);
+        assert_eq!(parse_field(info, "prog_id"), Some(41));
+        assert_eq!(parse_field(info, "map_id"), None);
+        assert_eq!(parse_field(info, "prog"), None);
     }
 
     #[test]

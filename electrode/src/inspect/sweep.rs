@@ -1,26 +1,26 @@
-//! Removing what a process that died has left: clsact filters, the only thing that outlives it.
+//! Removes the clsact filters of dead processes. Other attachments end with their process.
 
 use serde::Serialize;
 
 use super::{AttachedTo, Attachment, Gate, Installed, Owners, installed};
 use crate::error::{Error, Result};
-use crate::net::{FilterAt, RawTc};
+use crate::net::{FilterId, RawTc};
 
 /// What [`sweep`] did.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Sweep {
-    /// Filters that were nobody's any more.
+    /// The orphaned filters that were removed.
     pub removed: Vec<Attachment>,
     /// Interfaces whose clsact qdisc was left empty, and removed.
     pub qdiscs_removed: Vec<String>,
-    /// What stayed, and why.
+    /// The attachments that were kept, each with the reason.
     pub kept: Vec<(Attachment, String)>,
-    /// What should have gone and did not, and what the kernel said.
+    /// The orphaned filters that could not be removed, each with the error.
     pub failed: Vec<(Attachment, String)>,
 }
 
-/// Removes Electrode's clsact filters that no process owns from this network namespace. Other people's
-/// filters are not touched. Needs CAP_SYS_ADMIN and CAP_NET_ADMIN.
+/// Removes Electrode's orphaned clsact filters from this network namespace, and leaves all others alone.
+/// Needs CAP_SYS_ADMIN and CAP_NET_ADMIN.
 pub fn sweep() -> Result<Sweep> {
     let error = std::io::Error::from_raw_os_error;
     let mut tc = RawTc::open().map_err(|errno| Error::io("netlink socket")(error(errno)))?;
@@ -28,13 +28,13 @@ pub fn sweep() -> Result<Sweep> {
     let mut interfaces: Vec<(u32, String)> = Vec::new();
     for Installed { attachments, owners, gate, .. } in installed()? {
         for attachment in attachments {
-            if let Err(reason) = is_abandoned(attachment.hook, &owners, gate.as_ref()) {
+            if let Err(reason) = check_orphaned(attachment.hook, &owners, gate.as_ref()) {
                 sweep.kept.push((attachment, reason));
                 continue;
             }
             let (handle, priority) = attachment.filter.unwrap_or_default();
             let Attachment { ifindex, direction, program_id, .. } = attachment;
-            match tc.remove_filter(&FilterAt::new(ifindex, direction, handle, priority, program_id)) {
+            match tc.remove_filter(&FilterId::new(ifindex, direction, handle, priority, program_id)) {
                 Ok(false) => sweep.kept.push((attachment, "it has just been removed".into())),
                 Ok(true) => {
                     let interface = (attachment.ifindex, attachment.interface.clone());
@@ -48,7 +48,7 @@ pub fn sweep() -> Result<Sweep> {
         }
     }
     for (ifindex, name) in interfaces {
-        // The process made the qdisc for its filters; with a filter of anybody on it, it stays.
+        // The dead process created the qdisc, but other software may be using it by now.
         if tc.remove_qdisc_if_empty(ifindex) == Ok(true) {
             sweep.qdiscs_removed.push(name);
         }
@@ -56,8 +56,8 @@ pub fn sweep() -> Result<Sweep> {
     Ok(sweep)
 }
 
-/// Whether an attachment is a dead process's; if not, why it stays.
-fn is_abandoned(hook: AttachedTo, owners: &Owners, gate: Option<&Gate>) -> std::result::Result<(), String> {
+/// Succeeds if the attachment's owner is dead. Otherwise, returns the reason for keeping it.
+fn check_orphaned(hook: AttachedTo, owners: &Owners, gate: Option<&Gate>) -> std::result::Result<(), String> {
     if let Some(process) = owners.processes.first() {
         return Err(format!("process {} ({}) owns it", process.pid, process.name));
     }
@@ -67,7 +67,7 @@ fn is_abandoned(hook: AttachedTo, owners: &Owners, gate: Option<&Gate>) -> std::
     let Some(gate) = gate else {
         return Err("another version of Electrode loaded it; use that version's elecctl".into());
     };
-    // An owner that /proc does not show, in another PID namespace say, still renews its lease (F2).
+    // An owner that is invisible here, for example in another PID namespace, still renews its gate lease (F2).
     if gate.lease_ms.is_some_and(|left| left > 0) {
         return Err(
             "its lease has not expired: the owner may still be running but not visible from here".into()
@@ -92,23 +92,23 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_certainly_nobodys_goes() {
-        let nobody = Owners::default();
+    fn only_provably_orphaned_filters_are_removed() {
+        let unowned = Owners::default();
         let process = Process { pid: 7, name: "replica".into() };
         let owned = Owners { processes: vec![process], unreadable: 0 };
         let hidden = Owners { processes: Vec::new(), unreadable: 1 };
         let dead = gate(Some(-600));
-        let keeps = |hook, owners: &Owners, gate: Option<&Gate>, why: &str| {
-            let reason = is_abandoned(hook, owners, gate).expect_err("must stay");
-            assert!(reason.contains(why), "{reason}");
+        let assert_kept = |hook, owners: &Owners, gate: Option<&Gate>, expected: &str| {
+            let reason = check_orphaned(hook, owners, gate).expect_err("must stay");
+            assert!(reason.contains(expected), "{reason}");
         };
-        is_abandoned(AttachedTo::Clsact, &nobody, Some(&dead)).unwrap();
-        is_abandoned(AttachedTo::Clsact, &nobody, Some(&gate(None))).unwrap();
-        keeps(AttachedTo::Clsact, &owned, Some(&dead), "process 7");
-        keeps(AttachedTo::Clsact, &hidden, Some(&dead), "cannot be read");
-        keeps(AttachedTo::Clsact, &nobody, Some(&gate(Some(100))), "lease");
-        keeps(AttachedTo::Clsact, &nobody, None, "another version");
-        keeps(AttachedTo::Tcx, &nobody, Some(&dead), "link");
-        keeps(AttachedTo::Xdp, &owned, Some(&dead), "owns it");
+        check_orphaned(AttachedTo::Clsact, &unowned, Some(&dead)).unwrap();
+        check_orphaned(AttachedTo::Clsact, &unowned, Some(&gate(None))).unwrap();
+        assert_kept(AttachedTo::Clsact, &owned, Some(&dead), "process 7");
+        assert_kept(AttachedTo::Clsact, &hidden, Some(&dead), "cannot be read");
+        assert_kept(AttachedTo::Clsact, &unowned, Some(&gate(Some(100))), "lease");
+        assert_kept(AttachedTo::Clsact, &unowned, None, "another version");
+        assert_kept(AttachedTo::Tcx, &unowned, Some(&dead), "link");
+        assert_kept(AttachedTo::Xdp, &owned, Some(&dead), "owns it");
     }
 }

@@ -1,4 +1,4 @@
-//! Who is on the tcx hooks of an interface.
+//! Lists the programs on an interface's tcx hooks.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use libbpf_sys::bpf_prog_query_opts;
 use crate::libbpf::check;
 use crate::net::Direction;
 
-/// The kernel allows 64 programs a hook.
+/// The kernel's limit per hook.
 const PROGRAMS_MAX: usize = 64;
 
 /// Ids in the order in which the programs run.

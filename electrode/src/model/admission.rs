@@ -1,9 +1,9 @@
-//! Whether a packet is believed: what comes before it may change anything.
+//! The model's validation of a packet, which precedes any change of state.
 //!
-//! The numbers of the steps are those of [`super::ingress`].
+//! Step numbers refer to the list in [`super::ingress`].
 
 use super::frame::{self, Datagram};
-use super::ingress::{At, Next, Run};
+use super::ingress::{Next, Pc, Run};
 use super::{Kernel, vote};
 use crate::abi::{HEADER_BYTES, Kind, Verdict};
 use crate::auth::tag;
@@ -13,7 +13,7 @@ use crate::wire;
 use crate::words;
 
 impl Run {
-    /// Steps 1 to 5 read the packet and what does not change under way.
+    /// Runs steps 1 to 5, which read only the packet and constants.
     pub(super) fn start(&mut self, kernel: &Kernel) -> Next {
         let params = &kernel.params;
         let datagram = frame::parse(&self.frame, params.own)?;
@@ -31,24 +31,24 @@ impl Run {
             return Err(Verdict::PassOffloadOff);
         }
         self.datagram = Some(datagram);
-        Ok(At::LoadGate)
+        Ok(Pc::LoadGate)
     }
 
-    /// Step 4. What cannot be looked at here is judged by user space, as everything is that passes.
+    /// Runs step 4. User space validates every passed packet again, including those too long to authenticate here.
     fn start_message(&mut self, datagram: Datagram, kernel: &Kernel) -> Next {
         self.datagram = Some(datagram);
         let (header, payload) = self.packet();
-        let named = usize::from(header.sender) < kernel.config.members.len();
-        if !kernel.params.authenticated || !named || payload.len() > kernel.params.room() {
-            return self.ask(kernel);
+        let is_member = usize::from(header.sender) < kernel.config.members.len();
+        if !kernel.params.authenticated || !is_member || payload.len() > kernel.params.payload_max() {
+            return self.start_lookup(kernel);
         }
         if header.sender == kernel.params.me.0 {
             return Err(Verdict::DropSource);
         }
-        Ok(At::CheckTag)
+        Ok(Pc::CheckTag)
     }
 
-    /// Step 11.
+    /// Runs step 11.
     pub(super) fn check_tag(&mut self, kernel: &Kernel) -> Result<(), Verdict> {
         let (header, payload) = self.packet();
         let key = |slot: usize| kernel.keys[slot].as_ref();
@@ -60,23 +60,23 @@ impl Run {
         Ok(())
     }
 
-    /// Where a packet goes of which everything is believed.
-    pub(super) fn admitted(&mut self) -> Next {
+    /// Dispatches a validated packet by its kind.
+    pub(super) fn dispatch(&mut self) -> Next {
         match self.kind() {
             Kind::Message | Kind::Tail => Err(Verdict::PassMessage),
-            Kind::AskTail => Ok(At::LoadTail),
+            Kind::AskTail => Ok(Pc::LoadTail),
             Kind::PrepareOk => {
                 rules::admit_leader_epoch(self.gate.epoch, self.header().leader_epoch())?;
-                Ok(At::Vote(vote::At::LoadVote))
+                Ok(Pc::Vote(vote::Pc::LoadVote))
             }
-            Kind::Prepare | Kind::Commit => Ok(At::LoadHeard),
+            Kind::Prepare | Kind::Commit => Ok(Pc::LoadProgress),
         }
     }
 
-    /// Steps 10 and 11, behind which a packet is believed.
+    /// Runs steps 10 and 11, the last checks.
     fn verify(&mut self, kernel: &Kernel) -> Next {
         self.verify_checksum(kernel)?;
-        if kernel.params.authenticated { Ok(At::CheckTag) } else { self.admitted() }
+        if kernel.params.authenticated { Ok(Pc::CheckTag) } else { self.dispatch() }
     }
 
     pub(super) fn admit_leader(&mut self, kernel: &Kernel) -> Next {
@@ -111,11 +111,10 @@ impl Run {
         self.verify(kernel)
     }
 
-    /// Step 10. The whole datagram at once; the C program may sum a Prepare's payload while it copies it,
-    /// as long as nothing is published before and the verdict is the same.
+    /// Runs step 10.
     fn verify_checksum(&self, kernel: &Kernel) -> Result<(), Verdict> {
-        // What fills a Prepare up is summed, too.
-        if self.datagram().payload(&self.frame).len() - HEADER_BYTES > kernel.params.room() {
+        // The checksum also covers a Prepare's padding.
+        if self.datagram().payload(&self.frame).len() - HEADER_BYTES > kernel.params.payload_max() {
             return Err(Verdict::PassTooLarge);
         }
         if self.datagram().checksum_is_right(&self.frame) { Ok(()) } else { Err(Verdict::DropChecksum) }

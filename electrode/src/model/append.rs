@@ -1,10 +1,10 @@
-//! A Prepare meets the log: F5 to F8.
+//! The model of a follower's append to the kernel log (F5 to F8).
 //!
-//! A new op takes the busy bit, fills its slot, publishes by compare-and-swap and only then is
-//! acknowledged (F7). A duplicate looks at the gate once more and writes nothing (F8).
+//! For a new batch, the program takes the busy bit, fills the slot, publishes it by CAS and only then
+//! acknowledges (F7). For a duplicate, it rechecks the gate and writes nothing (F8).
 
 use super::ingress::{self, Next, Run};
-use super::{Kernel, Slot, swap};
+use super::{Kernel, Slot, cas};
 use crate::abi::Verdict;
 use crate::rules::{self, Append, SlotTag};
 use crate::types::{Epoch, OpNumber};
@@ -12,7 +12,7 @@ use crate::words::{self, GateState, GateWord};
 
 /// Steps of the append.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum At {
+pub(super) enum Pc {
     Spin {
         tries: u32,
     },
@@ -33,14 +33,14 @@ pub(super) enum At {
     LoadOpBell,
     RingOpBell {
         bell: u64,
-        after: Verdict,
+        verdict: Verdict,
     },
 }
 
-impl At {
-    /// Whether the step changes shared memory.
+impl Pc {
+    /// Returns whether the step changes shared memory.
     pub(super) fn writes(&self) -> bool {
-        use At::{ClearBusy, FillHeader, FillPayload, Publish, RingOpBell, StoreScratch, TakeBusy};
+        use Pc::{ClearBusy, FillHeader, FillPayload, Publish, RingOpBell, StoreScratch, TakeBusy};
         matches!(
             self,
             TakeBusy | StoreScratch | FillPayload | FillHeader | Publish | ClearBusy | RingOpBell { .. }
@@ -48,20 +48,20 @@ impl At {
     }
 
     fn next(self) -> Next {
-        Ok(ingress::At::Append(self))
+        Ok(ingress::Pc::Append(self))
     }
 }
 
 impl Run {
-    /// F5, on the gate word as loaded at admission, or later if the log was busy then: the batch before
-    /// this one may just be in the making.
+    /// Compares the batch with the tail (F5). Waits first if the log is busy, because another CPU may be
+    /// appending the preceding batch.
     pub(super) fn decide(&mut self, kernel: &Kernel) -> Next {
         self.decide_or_spin(kernel.params.busy_tries, kernel)
     }
 
     fn decide_or_spin(&mut self, tries: u32, kernel: &Kernel) -> Next {
         if self.gate.busy && tries > 0 {
-            return At::Spin { tries: tries - 1 }.next();
+            return Pc::Spin { tries: tries - 1 }.next();
         }
         let (header, payload) = self.packet();
         let position = rules::position(self.gate.op, header.first(), header.last());
@@ -69,75 +69,74 @@ impl Run {
             return Err(refusal);
         }
         if position == Append::Duplicate {
-            let ask_durable = kernel.params.log_only && !kernel.plants.durable_ignored;
-            return if ask_durable { At::LoadDurable } else { At::ReloadGate }.next();
+            let check_durable = kernel.params.log_only && !kernel.plants.durable_ignored;
+            return if check_durable { Pc::LoadDurable } else { Pc::ReloadGate }.next();
         }
         if payload.len() > kernel.params.slot_payload_bytes as usize {
             return Err(Verdict::PassTooLarge);
         }
-        At::LoadReleased.next()
+        Pc::LoadReleased.next()
     }
 
-    pub(super) fn append(&mut self, at: At, kernel: &mut Kernel) -> Next {
-        match at {
-            // The configuration that admitted the batch holds for this opening only.
-            At::Spin { tries } => {
-                let again = kernel.gate();
-                if !rules::still_open(self.gate, again) {
+    pub(super) fn append(&mut self, pc: Pc, kernel: &mut Kernel) -> Next {
+        match pc {
+            // The configuration that admitted the batch is valid only in this epoch.
+            Pc::Spin { tries } => {
+                let current = kernel.gate();
+                if !rules::still_open(self.gate, current) {
                     return Err(Verdict::PassRaced);
                 }
-                self.gate = again;
+                self.gate = current;
                 self.decide_or_spin(tries, kernel)
             }
-            At::LoadDurable => {
+            Pc::LoadDurable => {
                 let durable = words::op_in_epoch(kernel.control.durable, self.gate.epoch);
                 match rules::duplicate(self.header().last(), Some(durable)) {
-                    Append::Duplicate => At::ReloadGate.next(),
-                    _ => At::LoadWakeBell.next(),
+                    Append::Duplicate => Pc::ReloadGate.next(),
+                    _ => Pc::LoadWakeBell.next(),
                 }
             }
-            // F8: the leader asks again for what user space has yet to make durable: wake it, wherever
-            // the doorbell stands.
-            At::LoadWakeBell => match kernel.control.ring_at_op {
+            // F8: the leader has resent an op that is not yet durable. Wake user space regardless of the doorbell's threshold.
+            Pc::LoadWakeBell => match kernel.control.ring_at_op {
                 0 => Err(Verdict::DropNotDurable),
-                bell => At::RingOpBell { bell, after: Verdict::DropNotDurable }.next(),
+                bell => Pc::RingOpBell { bell, verdict: Verdict::DropNotDurable }.next(),
             },
-            At::ReloadGate => {
+            Pc::ReloadGate => {
                 let open = rules::still_open(self.gate, kernel.gate()) || kernel.plants.duplicate_unchecked;
                 Err(if open { Verdict::TxAckRepeated } else { Verdict::PassRaced })
             }
-            At::LoadReleased => At::ReadSlot { released: OpNumber(kernel.control.released) }.next(),
-            At::ReadSlot { released } => {
+            Pc::LoadReleased => Pc::ReadSlot { released: OpNumber(kernel.control.released) }.next(),
+            Pc::ReadSlot { released } => {
                 let slot = kernel.slot(self.header().first());
                 let tag = SlotTag { epoch: Epoch(slot.epoch as u16), last: OpNumber(slot.last) };
                 let room = rules::room(self.gate.epoch, tag, released);
                 match room.refusal() {
                     Some(refusal) if !kernel.plants.reuse_unreleased => Err(refusal),
                     _ if self.gate.busy => Err(Verdict::PassBusy),
-                    _ => At::TakeBusy.next(),
+                    _ => Pc::TakeBusy.next(),
                 }
             }
-            // F7, first half: from here on nobody else appends.
-            At::TakeBusy => {
-                let broken = kernel.plants.publish_before_fill;
-                let taken = if broken { self.published_word() } else { self.busy_word() };
+            // F7: the busy bit excludes other appenders.
+            Pc::TakeBusy => {
+                let has_bug = kernel.plants.publish_before_fill;
+                let taken = if has_bug { self.published_word() } else { self.busy_word() };
                 match kernel.swap_gate(self.gate, taken) {
                     false => Err(Verdict::PassBusy),
                     true if kernel.plants.shared_scratch || kernel.plants.stale_scratch => {
-                        At::StoreScratch.next()
+                        Pc::StoreScratch.next()
                     }
-                    true => At::FillPayload.next(),
+                    true => Pc::FillPayload.next(),
                 }
             }
-            At::StoreScratch => {
+            Pc::StoreScratch => {
                 kernel.scratch = self.header().last.get();
-                At::FillPayload.next()
+                Pc::FillPayload.next()
             }
-            At::FillPayload => {
+            Pc::FillPayload => {
                 self.slot(kernel).payload = self.packet().1.to_vec();
-                At::FillHeader.next()
+                Pc::FillHeader.next()
             }
-            At::FillHeader => {
+            Pc::FillHeader => {
                 let header = self.header();
                 let slot = self.slot(kernel);
                 *slot = Slot {
@@ -149,32 +148,32 @@ impl Run {
                     leader_epoch: header.leader_epoch.get(),
                     payload: std::mem::take(&mut slot.payload),
                 };
-                if kernel.plants.publish_before_fill { At::LoadOpBell.next() } else { At::Publish.next() }
+                if kernel.plants.publish_before_fill { Pc::LoadOpBell.next() } else { Pc::Publish.next() }
             }
-            At::Publish => {
+            Pc::Publish => {
                 let published = kernel.swap_gate(self.busy_word(), self.published_word());
-                if published { At::LoadOpBell.next() } else { At::ClearBusy.next() }
+                if published { Pc::LoadOpBell.next() } else { Pc::ClearBusy.next() }
             }
-            // One atomic AND: whatever else the word says now is user space's business.
-            At::ClearBusy => {
+            // An atomic AND, because user space may have changed the other bits.
+            Pc::ClearBusy => {
                 kernel.control.gate &= !(1 << crate::abi::BUSY_SHIFT);
                 Err(Verdict::PassRaced)
             }
-            At::LoadOpBell => {
-                let later = self.header().flags & crate::abi::FLAG_ACK_LATER != 0;
-                let later = later || kernel.params.log_only;
-                let after = if later { Verdict::DropLogged } else { Verdict::TxAck };
+            Pc::LoadOpBell => {
+                let ack_later = self.header().flags & crate::abi::FLAG_ACK_LATER != 0;
+                let ack_later = ack_later || kernel.params.log_only;
+                let verdict = if ack_later { Verdict::DropLogged } else { Verdict::TxAck };
                 match kernel.control.ring_at_op {
                     bell if ingress::armed(bell, self.header().last()) => {
-                        At::RingOpBell { bell, after }.next()
+                        Pc::RingOpBell { bell, verdict }.next()
                     }
-                    _ => Err(after),
+                    _ => Err(verdict),
                 }
             }
-            At::RingOpBell { bell, after } => {
-                let taken = swap(&mut kernel.control.ring_at_op, bell, 0).is_ok();
+            Pc::RingOpBell { bell, verdict } => {
+                let taken = cas(&mut kernel.control.ring_at_op, bell, 0).is_ok();
                 self.ring(kernel, taken);
-                Err(after)
+                Err(verdict)
             }
         }
     }

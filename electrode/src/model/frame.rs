@@ -1,7 +1,7 @@
-//! Ethernet, IPv4, IPv6 and UDP as the ingress programs see them: whole frames in, whole frames out.
+//! Parsing and building of Ethernet frames with UDP over IPv4 or IPv6, as the ingress programs do it.
 //!
-//! Only the plainest framing is ours: no VLAN tag, no IP options or extension headers, no fragments.
-//! Anything else goes to the stack as it came (A14, C7). Ethernet padding behind the IP length is allowed.
+//! Frames with a VLAN tag, IP options, extension headers or fragmentation are passed to the stack unmodified
+//! (A14, C7). Ethernet padding is allowed.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::Range;
@@ -16,15 +16,15 @@ const UDP_BYTES: usize = 8;
 const ETHERTYPE_IPV4: u16 = 0x0800;
 const ETHERTYPE_IPV6: u16 = 0x86dd;
 const PROTOCOL_UDP: u8 = 17;
-/// IPv4 "more fragments" and the fragment offset; "don't fragment" is no fragment.
+/// The IPv4 "more fragments" flag and fragment offset.
 const FRAGMENT_MASK: u16 = 0x3fff;
 /// TTL or hop limit of an ack.
 const REPLY_HOPS: u8 = 64;
 
-/// A hardware address.
+/// A MAC address.
 pub type Mac = [u8; 6];
 
-/// Where a UDP datagram lies in a frame and between whom it travels.
+/// The addresses of a UDP datagram, and its position in a frame.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Datagram {
     /// Source address and port.
@@ -38,7 +38,7 @@ pub struct Datagram {
 /// How a frame's UDP checksum field is filled.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Checksum {
-    /// The sum over everything, as on a cable.
+    /// The complete checksum, as on a physical link.
     Full,
     /// The pseudo-header's sum, not complemented (CHECKSUM_PARTIAL): a device would have done the rest.
     Partial,
@@ -49,8 +49,7 @@ pub enum Checksum {
 /// Finds our datagram in a frame. `own` is the endpoint's address and port; `Err` is `PassForeign`,
 /// `PassFraming` or, for a UDP length below UDP's own header, `PassMalformed`.
 ///
-/// The IPv4 header checksum is not verified: addresses, protocol and length, all that is believed of the
-/// header, are covered by the UDP checksum.
+/// The IPv4 header checksum is not verified. The UDP checksum covers the fields that matter: the addresses, protocol and length.
 pub fn parse(frame: &[u8], own: SocketAddr) -> Result<Datagram, Verdict> {
     let ethertype = be16(frame, 12).ok_or(Verdict::PassForeign)?;
     match (ethertype, own.ip().to_canonical()) {
@@ -62,7 +61,7 @@ pub fn parse(frame: &[u8], own: SocketAddr) -> Result<Datagram, Verdict> {
 
 fn parse_ipv4(frame: &[u8], own_ip: Ipv4Addr, own: SocketAddr) -> Result<Datagram, Verdict> {
     let ip: &[u8; IPV4_BYTES] = array(frame, ETHERNET_BYTES).ok_or(Verdict::PassForeign)?;
-    let addr = |at: usize| Ipv4Addr::new(ip[at], ip[at + 1], ip[at + 2], ip[at + 3]);
+    let addr = |offset: usize| Ipv4Addr::new(ip[offset], ip[offset + 1], ip[offset + 2], ip[offset + 3]);
     if ip[0] >> 4 != 4 || ip[9] != PROTOCOL_UDP || addr(16) != own_ip {
         return Err(Verdict::PassForeign);
     }
@@ -76,7 +75,7 @@ fn parse_ipv4(frame: &[u8], own_ip: Ipv4Addr, own: SocketAddr) -> Result<Datagra
 
 fn parse_ipv6(frame: &[u8], own_ip: Ipv6Addr, own: SocketAddr) -> Result<Datagram, Verdict> {
     let ip: &[u8; IPV6_BYTES] = array(frame, ETHERNET_BYTES).ok_or(Verdict::PassForeign)?;
-    let addr = |at: usize| Ipv6Addr::from(*array::<16>(ip, at).expect("inside the header"));
+    let addr = |offset: usize| Ipv6Addr::from(*array::<16>(ip, offset).expect("inside the header"));
     if ip[0] >> 4 != 6 || ip[6] != PROTOCOL_UDP || addr(24) != own_ip {
         return Err(Verdict::PassForeign);
     }
@@ -86,20 +85,20 @@ fn parse_ipv6(frame: &[u8], own_ip: Ipv6Addr, own: SocketAddr) -> Result<Datagra
 
 fn parse_udp(
     frame: &[u8],
-    at: usize,
+    offset: usize,
     ip_payload_bytes: Option<usize>,
     from: IpAddr,
     own: SocketAddr,
 ) -> Result<Datagram, Verdict> {
-    let udp: &[u8; UDP_BYTES] = array(frame, at).ok_or(Verdict::PassFraming)?;
-    let field = |at: usize| u16::from_be_bytes([udp[at], udp[at + 1]]);
+    let udp: &[u8; UDP_BYTES] = array(frame, offset).ok_or(Verdict::PassFraming)?;
+    let field = |offset: usize| u16::from_be_bytes([udp[offset], udp[offset + 1]]);
     if field(2) != own.port() {
         return Err(Verdict::PassForeign);
     }
     let bytes = usize::from(field(4));
-    let whole = Some(bytes) == ip_payload_bytes && at + bytes <= frame.len();
-    // A datagram without a checksum cannot be believed here (and is none over IPv6): the stack's business.
-    if !whole || field(6) == 0 {
+    let is_complete = Some(bytes) == ip_payload_bytes && offset + bytes <= frame.len();
+    // A datagram without a checksum cannot be verified, and is invalid over IPv6.
+    if !is_complete || field(6) == 0 {
         return Err(Verdict::PassFraming);
     }
     if bytes < UDP_BYTES {
@@ -108,41 +107,40 @@ fn parse_udp(
     Ok(Datagram {
         from: SocketAddr::new(from, field(0)),
         to: SocketAddr::new(own.ip().to_canonical(), own.port()),
-        udp: at..at + bytes,
+        udp: offset..offset + bytes,
     })
 }
 
 impl Datagram {
-    /// The UDP payload.
+    /// Returns the UDP payload.
     pub fn payload<'a>(&self, frame: &'a [u8]) -> &'a [u8] {
         &frame[self.udp.start + UDP_BYTES..self.udp.end]
     }
 
-    /// F1: the checksum field is the pseudo-header's sum, as a local virtual peer leaves it, or the sum
-    /// over everything is right. (A zero field did not get past [`parse`].)
+    /// Returns whether the checksum is valid (F1). A partial checksum, as from a local virtual device, counts as valid.
     pub fn checksum_is_right(&self, frame: &[u8]) -> bool {
         self.checksum_is_partial(frame) || self.checksum_is_full(frame)
     }
 
-    /// Whether the checksum field covers the whole datagram. By chance, it can equal the partial checksum too.
+    /// Returns whether the checksum field covers the whole datagram. By chance, it can equal the partial checksum too.
     pub fn checksum_is_full(&self, frame: &[u8]) -> bool {
         let udp = &frame[self.udp.clone()];
         fold(pseudo_sum(self.from.ip(), self.to.ip(), udp.len()) + sum_of(udp)) == 0xffff
     }
 
-    /// Whether the checksum field covers the pseudo-header only.
+    /// Returns whether the checksum field covers the pseudo-header only.
     pub fn checksum_is_partial(&self, frame: &[u8]) -> bool {
         be16(frame, self.udp.start + 6)
             == Some(fold(pseudo_sum(self.from.ip(), self.to.ip(), self.udp.len())))
     }
 
-    /// The frame that answers `frame` with `header` alone: addresses and ports swapped, TOS or traffic
-    /// class, flow label and IPv4 id kept, all else as a fresh packet.
+    /// Builds a reply without a payload. It swaps the addresses and ports, and keeps the TOS or traffic
+    /// class, flow label and IPv4 ID.
     pub fn reply(&self, frame: &[u8], header: &Header, checksum: Checksum) -> Vec<u8> {
         self.reply_with(frame, header, &[], checksum)
     }
 
-    /// The same, with a payload.
+    /// Like [`Self::reply`], with a payload.
     pub fn reply_with(&self, frame: &[u8], header: &Header, payload: &[u8], checksum: Checksum) -> Vec<u8> {
         let udp_bytes = UDP_BYTES + abi::HEADER_BYTES + payload.len();
         let mut out = frame[..self.udp.start].to_vec();
@@ -171,7 +169,7 @@ impl Datagram {
     }
 }
 
-/// A frame with `payload` in one UDP datagram, as a well-behaved stack sends it.
+/// Builds a well-formed frame with `payload` in one UDP datagram.
 ///
 /// # Panics
 /// If the two addresses are not of one family.
@@ -221,7 +219,7 @@ fn push_udp(out: &mut Vec<u8>, from: SocketAddr, to: SocketAddr, payload: &[u8],
     let field = match checksum {
         Checksum::Zero => 0,
         Checksum::Partial => fold(pseudo),
-        // Zero would mean "no checksum"; the other zero of one's complement says the same sum.
+        // Zero means "no checksum", so use its one's-complement equivalent.
         Checksum::Full => match !fold(pseudo + sum_of(&out[start..])) {
             0 => 0xffff,
             sum => sum,
@@ -257,10 +255,10 @@ fn fold(mut sum: u64) -> u16 {
     sum as u16
 }
 
-fn array<const N: usize>(bytes: &[u8], at: usize) -> Option<&[u8; N]> {
-    bytes.get(at..)?.first_chunk()
+fn array<const N: usize>(bytes: &[u8], offset: usize) -> Option<&[u8; N]> {
+    bytes.get(offset..)?.first_chunk()
 }
 
-fn be16(bytes: &[u8], at: usize) -> Option<u16> {
-    array(bytes, at).copied().map(u16::from_be_bytes)
+fn be16(bytes: &[u8], offset: usize) -> Option<u16> {
+    array(bytes, offset).copied().map(u16::from_be_bytes)
 }

@@ -1,38 +1,36 @@
-//! One program on one frame, step by step, as far as it is common to all kinds.
+//! The model's state machine for one frame, with the steps that all packet kinds share.
 //!
-//! The order of the checks is part of the contract with the C program, for each has a verdict of its own:
+//! Each check has its own verdict, so their order must match the C program:
 //!
 //! 1. framing: [`frame::parse`](super::frame::parse) (`PassForeign`, `PassFraming`)
 //! 2. header: [`wire::parse`] (`PassMalformed`)
-//! 3. group and configuration hash (`PassConfig`); sent to our hardware address (`PassHardwareAddress`)
-//! 4. a Message or a Tail is the process's (`PassMessage`); with keys, if it is in a member's name, step 11 comes first. A client's may be a
-//!    question with an answer ([`super::answer`]; `TxAnswer`)
-//! 5. offload of this kind (`PassOffloadOff`)
-//! 6. gate word, loaded before anything else that is shared (F0; `PassFrozen`)
+//! 3. group and configuration hash (`PassConfig`); destination MAC address (`PassHardwareAddress`)
+//! 4. a Message or Tail goes to user space (`PassMessage`), after step 11 if it is from a member;
+//!    a client's query may hit the read cache instead (`TxAnswer`)
+//! 5. the offload for this kind is enabled (`PassOffloadOff`)
+//! 6. gate word, loaded before any other shared state (F0; `PassFrozen`)
 //! 7. gate lease (F2; `PassLease`)
 //! 8. view (F3; `DropViewOld`, `PassViewNew`)
 //! 9. source (F4, L2; `DropSource`, `DropVoteStranger`)
-//! 10. checksum over all that is about to be believed (`DropChecksum`); a payload that no slot can hold is
-//!     not even summed (`PassTooLarge`)
-//! 11. with keys: meant for us, made with a key that is accepted, and the tag right (F4; `DropTarget`, `DropKey`,
-//!     `DropTag`)
-//! 12. if it says something new, the leader was heard (U9); its commit number merged (F10; a Commit ends with `DropCommit`)
+//! 10. size and UDP checksum (`PassTooLarge`, `DropChecksum`)
+//! 11. with keys: target, key and tag (F4; `DropTarget`, `DropKey`, `DropTag`)
+//! 12. record the leader's heartbeat (U9) and commit number (F10); a Commit ends here (`DropCommit`)
 //!
-//! Steps 1 to 5 and 9 to 11 are in [`super::admission`]; then comes [`super::append`] or [`super::vote`]. An AskTail has no
-//! step 12: the gate is loaded again, and its tail told (L16; `TxTail`).
+//! Steps 1 to 5 and 9 to 11 are in [`super::admission`]. [`super::append`] or [`super::vote`] follows. An
+//! AskTail skips step 12, reloads the gate and replies with its tail (L16; `TxTail`).
 
 use std::sync::Arc;
 
 use super::frame::{Checksum, Datagram};
-use super::{Action, Kernel, Outcome, answer, append, swap, vote};
+use super::{Action, Kernel, Outcome, append, cas, read_cache, vote};
 use crate::abi::{Header, Kind, Verdict};
 use crate::auth::Key;
-use crate::rules::{self, News};
+use crate::rules::{self, Progress};
 use crate::types::{OpNumber, View};
 use crate::wire;
 use crate::words::{GateState, GateWord};
 
-/// What a step leaves behind.
+/// The result of one step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// There is more to do.
@@ -41,12 +39,12 @@ pub enum Step {
     Done(Outcome),
 }
 
-/// Where a run goes on, or the verdict that ends it.
-pub(super) type Next = Result<At, Verdict>;
+/// The next program counter, or the verdict that ends the run.
+pub(super) type Next = Result<Pc, Verdict>;
 
 /// Program counter: what the next step does. Each but `Start` makes one access to shared memory.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum At {
+pub(super) enum Pc {
     Start,
     LoadGate,
     LoadLease,
@@ -57,8 +55,8 @@ pub(super) enum At {
     /// With keys only.
     CheckTag,
     LoadTail,
-    LoadHeard,
-    SwapHeard {
+    LoadProgress,
+    SwapProgress {
         expected: u64,
         tries: u32,
     },
@@ -73,202 +71,203 @@ pub(super) enum At {
     RingCommitBell {
         bell: u64,
     },
-    Append(append::At),
-    Vote(vote::At),
-    /// A client's question.
-    Ask(answer::At),
-    Over,
+    Append(append::Pc),
+    Vote(vote::Pc),
+    Lookup(read_cache::Pc),
+    Finished,
 }
 
-/// One ingress program at work on one frame.
+/// One run of the ingress program on one frame.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Run {
     pub(super) frame: Arc<[u8]>,
-    pub(super) at: At,
+    pub(super) pc: Pc,
     /// Gate word as loaded in step 6; after spinning on a busy log, as loaded last.
     pub(super) gate: GateWord,
     pub(super) datagram: Option<Datagram>,
-    /// The key that the frame was made with, and its ack will be.
+    /// The key that authenticated the frame, and will tag its ack.
     pub(super) key: Option<Key>,
-    /// The answer to the question that it is.
-    pub(super) told: Option<Vec<u8>>,
+    /// The response from the read cache.
+    pub(super) response: Option<Vec<u8>>,
     cpu: u32,
     rang: bool,
 }
 
 impl Run {
-    /// A program that starts on `frame` on CPU `cpu`. The model needs no CPU; traces and tests do.
+    /// Starts a run on `frame`. `cpu` only identifies the run in traces and tests.
     pub fn new(frame: &[u8], cpu: u32) -> Self {
         Self {
             frame: frame.into(),
-            at: At::Start,
+            pc: Pc::Start,
             gate: GateWord::ZERO,
             datagram: None,
             key: None,
-            told: None,
+            response: None,
             cpu,
             rang: false,
         }
     }
 
-    /// The CPU that it runs on.
+    /// Returns the run's CPU.
     pub fn cpu(&self) -> u32 {
         self.cpu
     }
 
-    /// The frame that it works on.
+    /// Returns the input frame.
     pub fn frame(&self) -> &[u8] {
         &self.frame
     }
 
-    /// Whether the next step changes shared memory: where a scheduler that looks for trouble stops a program.
+    /// Returns whether the next step changes shared memory, which makes this a good point for preemption.
     pub fn is_about_to_write(&self) -> bool {
-        match &self.at {
-            At::SwapHeard { .. }
-            | At::StoreLastLeader
-            | At::SwapCommit { .. }
-            | At::RingCommitBell { .. } => true,
-            At::Append(at) => at.writes(),
-            At::Vote(at) => at.writes(),
+        match &self.pc {
+            Pc::SwapProgress { .. }
+            | Pc::StoreLastLeader
+            | Pc::SwapCommit { .. }
+            | Pc::RingCommitBell { .. } => true,
+            Pc::Append(pc) => pc.writes(),
+            Pc::Vote(pc) => pc.writes(),
             _ => false,
         }
     }
 
-    /// Whether it has just found that it may answer a question by itself (L14).
+    /// Returns whether a leader's run has just passed the read cache's lease check (L14).
     pub fn may_answer(&self) -> bool {
-        matches!(self.at, At::Ask(answer::At::LoadCaller)) && self.gate.state == GateState::Lead
+        matches!(self.pc, Pc::Lookup(read_cache::Pc::LoadClient)) && self.gate.state == GateState::Lead
     }
 
-    /// What the next step will do, for traces.
+    /// Describes the next step, for traces.
     pub fn next_step(&self) -> String {
-        format!("{:?}", self.at)
+        format!("{:?}", self.pc)
     }
 
-    /// Goes on to the next access to shared memory.
+    /// Executes one step, with at most one access to shared memory.
     ///
     /// # Panics
     /// If the run is over.
     pub fn step(&mut self, kernel: &mut Kernel) -> Step {
         match self.advance(kernel) {
-            Ok(at) => {
-                self.at = at;
+            Ok(pc) => {
+                self.pc = pc;
                 Step::Continue
             }
             Err(verdict) => {
-                self.at = At::Over;
+                self.pc = Pc::Finished;
                 Step::Done(self.finish(kernel, verdict))
             }
         }
     }
 
     fn advance(&mut self, kernel: &mut Kernel) -> Next {
-        match self.at.clone() {
-            At::Start => self.start(kernel),
-            At::LoadGate => {
+        match self.pc.clone() {
+            Pc::Start => self.start(kernel),
+            Pc::LoadGate => {
                 self.gate = kernel.gate();
                 rules::admit_gate(self.kind(), self.gate.state)?;
-                Ok(if kernel.params.lease_required { At::LoadLease } else { At::ReadView })
+                Ok(if kernel.params.lease_required { Pc::LoadLease } else { Pc::ReadView })
             }
-            At::LoadLease => {
+            Pc::LoadLease => {
                 if kernel.control.virtual_now_ns > kernel.control.lease_ns {
                     return Err(Verdict::PassLease);
                 }
-                Ok(At::ReadView)
+                Ok(Pc::ReadView)
             }
-            At::ReadView => {
+            Pc::ReadView => {
                 rules::admit_view(View(kernel.config.view), self.header().view())?;
                 Ok(match self.kind() {
-                    Kind::PrepareOk => At::AdmitVoter,
-                    Kind::AskTail => At::AdmitPeer,
-                    _ => At::AdmitLeader,
+                    Kind::PrepareOk => Pc::AdmitVoter,
+                    Kind::AskTail => Pc::AdmitPeer,
+                    _ => Pc::AdmitLeader,
                 })
             }
-            At::AdmitLeader => self.admit_leader(kernel),
-            At::AdmitVoter => self.admit_voter(kernel),
-            At::AdmitPeer => self.admit_peer(kernel),
-            At::LoadTail => {
+            Pc::AdmitLeader => self.admit_leader(kernel),
+            Pc::AdmitVoter => self.admit_voter(kernel),
+            Pc::AdmitPeer => self.admit_peer(kernel),
+            Pc::LoadTail => {
                 let first = std::mem::replace(&mut self.gate, kernel.gate());
                 Err(if rules::still_open(first, self.gate) { Verdict::TxTail } else { Verdict::PassRaced })
             }
-            At::CheckTag => {
+            Pc::CheckTag => {
                 self.check_tag(kernel)?;
-                self.admitted()
+                self.dispatch()
             }
-            At::LoadHeard => Ok(self.merge_heard(*self.heard(kernel), kernel.params.swap_tries)),
-            At::SwapHeard { expected, tries } => {
-                let merged = rules::merge_max(expected, self.gate.epoch, self.news());
+            Pc::LoadProgress => {
+                Ok(self.merge_progress(*self.progress_word(kernel), kernel.params.swap_tries))
+            }
+            Pc::SwapProgress { expected, tries } => {
+                let merged = rules::merge_max(expected, self.gate.epoch, self.progress());
                 let merged = merged.expect("only a greater word is swapped in");
-                Ok(match swap(self.heard(kernel), expected, merged) {
-                    Ok(()) => At::StoreLastLeader,
-                    Err(found) => self.merge_heard(found, tries),
+                Ok(match cas(self.progress_word(kernel), expected, merged) {
+                    Ok(()) => Pc::StoreLastLeader,
+                    Err(found) => self.merge_progress(found, tries),
                 })
             }
-            At::StoreLastLeader => {
+            Pc::StoreLastLeader => {
                 kernel.control.last_leader_ns = kernel.control.virtual_now_ns;
-                Ok(At::RecheckGate)
+                Ok(Pc::RecheckGate)
             }
-            At::RecheckGate if kernel.plants.torn_gate => {
+            Pc::RecheckGate if kernel.plants.torn_gate => {
                 self.gate = kernel.gate();
                 rules::admit_gate(self.kind(), self.gate.state)?;
-                Ok(At::LoadCommit)
+                Ok(Pc::LoadCommit)
             }
-            // A closed opening has no business with the words of the next one.
-            At::RecheckGate if kernel.gate().epoch != self.gate.epoch => self.after_commit(kernel),
-            At::RecheckGate => Ok(At::LoadCommit),
-            At::LoadCommit => self.merge_commit(kernel.control.commit, kernel.params.swap_tries, kernel),
-            At::SwapCommit { expected, tries } => {
+            // A run from an old epoch must not touch the new epoch's commit word.
+            Pc::RecheckGate if kernel.gate().epoch != self.gate.epoch => self.after_commit(kernel),
+            Pc::RecheckGate => Ok(Pc::LoadCommit),
+            Pc::LoadCommit => self.merge_commit(kernel.control.commit, kernel.params.swap_tries, kernel),
+            Pc::SwapCommit { expected, tries } => {
                 let merged = rules::merge_max(expected, self.gate.epoch, self.header().commit());
                 let merged = merged.expect("only a greater word is swapped in");
-                match swap(&mut kernel.control.commit, expected, merged) {
-                    Ok(()) => Ok(At::LoadCommitBell),
+                match cas(&mut kernel.control.commit, expected, merged) {
+                    Ok(()) => Ok(Pc::LoadCommitBell),
                     Err(found) => self.merge_commit(found, tries, kernel),
                 }
             }
-            At::LoadCommitBell => match kernel.control.ring_at_commit {
-                bell if armed(bell, self.header().commit()) => Ok(At::RingCommitBell { bell }),
+            Pc::LoadCommitBell => match kernel.control.ring_at_commit {
+                bell if armed(bell, self.header().commit()) => Ok(Pc::RingCommitBell { bell }),
                 _ => self.after_commit(kernel),
             },
-            At::RingCommitBell { bell } => {
-                let taken = swap(&mut kernel.control.ring_at_commit, bell, 0).is_ok();
+            Pc::RingCommitBell { bell } => {
+                let taken = cas(&mut kernel.control.ring_at_commit, bell, 0).is_ok();
                 self.ring(kernel, taken);
                 self.after_commit(kernel)
             }
-            At::Append(at) => self.append(at, kernel),
-            At::Vote(at) => self.vote(at, kernel),
-            At::Ask(at) => self.answer(at, kernel),
-            At::Over => panic!("this run is over"),
+            Pc::Append(pc) => self.append(pc, kernel),
+            Pc::Vote(pc) => self.vote(pc, kernel),
+            Pc::Lookup(pc) => self.step_lookup(pc, kernel),
+            Pc::Finished => panic!("this run is over"),
         }
     }
 
-    /// U9: the word that this packet may raise.
-    fn heard<'k>(&self, kernel: &'k mut Kernel) -> &'k mut u64 {
-        match rules::news(self.header()) {
-            News::Op(_) => &mut kernel.control.heard_op,
-            News::Count(_) => &mut kernel.control.heard_count,
+    /// Returns the leader progress word that this packet may raise (U9).
+    fn progress_word<'k>(&self, kernel: &'k mut Kernel) -> &'k mut u64 {
+        match rules::progress(self.header()) {
+            Progress::Op(_) => &mut kernel.control.heard_op,
+            Progress::Count(_) => &mut kernel.control.heard_count,
         }
     }
 
-    /// U9: what it may raise it to.
-    fn news(&self) -> OpNumber {
-        match rules::news(self.header()) {
-            News::Op(op) => op,
-            News::Count(count) => OpNumber(count),
+    /// Returns this packet's value for that word.
+    fn progress(&self) -> OpNumber {
+        match rules::progress(self.header()) {
+            Progress::Op(op) => op,
+            Progress::Count(count) => OpNumber(count),
         }
     }
 
-    /// U9. Whoever loses the swap too often has been outdone by news.
-    fn merge_heard(&self, found: u64, tries: u32) -> At {
-        match rules::merge_max(found, self.gate.epoch, self.news()) {
-            Some(_) if tries > 0 => At::SwapHeard { expected: found, tries: tries - 1 },
-            _ => At::RecheckGate,
+    /// Raises the progress word (U9). Giving up is harmless, because each lost CAS means that another packet raised it.
+    fn merge_progress(&self, found: u64, tries: u32) -> Pc {
+        match rules::merge_max(found, self.gate.epoch, self.progress()) {
+            Some(_) if tries > 0 => Pc::SwapProgress { expected: found, tries: tries - 1 },
+            _ => Pc::RecheckGate,
         }
     }
 
-    /// F10. A merge that is lost too often is left out: the next packet brings the number again. Whoever
-    /// raises the word looks at the doorbell, so user space arms it first and reads the word again.
+    /// Raises the commit word (F10). Giving up is harmless, because the next packet repeats the number. Only
+    /// the run that raises the word checks the doorbell.
     fn merge_commit(&mut self, found: u64, tries: u32, kernel: &Kernel) -> Next {
         match rules::merge_max(found, self.gate.epoch, self.header().commit()) {
-            Some(_) if tries > 0 => Ok(At::SwapCommit { expected: found, tries: tries - 1 }),
+            Some(_) if tries > 0 => Ok(Pc::SwapCommit { expected: found, tries: tries - 1 }),
             _ => self.after_commit(kernel),
         }
     }
@@ -277,7 +276,7 @@ impl Run {
         if self.kind() == Kind::Commit { Err(Verdict::DropCommit) } else { self.decide(kernel) }
     }
 
-    /// Counts the doorbell that this run took, unless another one was faster.
+    /// Rings the doorbell if this run claimed it.
     pub(super) fn ring(&mut self, kernel: &mut Kernel, taken: bool) {
         if taken {
             self.rang = true;
@@ -293,7 +292,7 @@ impl Run {
             Verdict::TxAck | Verdict::TxAckRepeated | Verdict::TxTail => {
                 (verdict, Action::Reply(self.ack(kernel, verdict)))
             }
-            Verdict::TxAnswer => (verdict, Action::Reply(self.told(kernel))),
+            Verdict::TxAnswer => (verdict, Action::Reply(self.response_frame(kernel))),
             _ if verdict.name().starts_with("pass_") => (verdict, Action::Pass),
             _ => (verdict, Action::Drop),
         };
@@ -301,13 +300,13 @@ impl Run {
         Outcome { verdict, action, rang: self.rang }
     }
 
-    /// A function of this packet alone (A2): the log was asked before.
+    /// Builds the ack, from this packet alone (A2).
     fn ack(&self, kernel: &Kernel, verdict: Verdict) -> Vec<u8> {
         let params = &kernel.params;
         let datagram = self.datagram();
-        let plants = &kernel.plants;
-        let broken = plants.shared_scratch || plants.stale_scratch && verdict == Verdict::TxAckRepeated;
-        let last = if broken { OpNumber(kernel.scratch) } else { self.header().last() };
+        let bugs = &kernel.plants;
+        let has_bug = bugs.shared_scratch || bugs.stale_scratch && verdict == Verdict::TxAckRepeated;
+        let last = if has_bug { OpNumber(kernel.scratch) } else { self.header().last() };
         let mut ack = match verdict {
             Verdict::TxTail => wire::tail(self.header(), params.me, params.incarnation, self.gate.op),
             _ => wire::prepare_ok(self.header(), params.me, params.incarnation, last),
@@ -336,7 +335,7 @@ impl Run {
     }
 }
 
-/// Whether a doorbell is armed and `op` reaches it.
+/// Returns whether a doorbell is armed and `op` reaches it.
 pub(super) fn armed(bell: u64, op: OpNumber) -> bool {
     bell != 0 && op >= OpNumber(bell)
 }

@@ -1,21 +1,21 @@
-//! Inner part: what the kernel's ingress programs do, in plain Rust: oracle of tests and simulation.
+//! Internal: a Rust model of the ingress programs, which is the oracle for tests and the kernel in simulations.
 //!
 //! A [`Kernel`] is the memory that kernel and user space share; a [`Run`] is one program working on one
 //! frame. A run is a step machine: [`Run::step`] makes at most one access to the shared memory, so a test
 //! can put another run, or user space, between any two of them. [`Kernel::process`] runs to the end.
 //!
-//! A packet's way is `ingress`, where `admission` decides whether it is believed, then `append` for a Prepare or
-//! `vote` for a PrepareOk. The decisions themselves are those of [`crate::rules`]; here is only their order and what
-//! they read and write. [`frame`] reads and builds whole Ethernet frames, [`params`] is the memory.
+//! `ingress` drives a run, and `admission` validates the packet. `append` then handles a Prepare, and `vote`
+//! a PrepareOk. The model defines only the order of the memory accesses; the decisions are in
+//! [`crate::rules`]. [`frame`] parses and builds Ethernet frames, and [`params`] defines the shared memory.
 
 mod admission;
-mod answer;
 mod append;
 #[cfg(test)]
 mod explorer;
 pub mod frame;
 mod ingress;
 pub mod params;
+mod read_cache;
 #[cfg(test)]
 mod tests;
 mod vote;
@@ -24,87 +24,86 @@ pub use ingress::{Run, Step};
 pub use params::{Config, Control, Params, Round, Slot};
 
 use crate::abi::Verdict;
-use crate::answers::Answer;
 use crate::auth::Key;
+use crate::read_cache::CacheEntry;
 use crate::types::{Epoch, OpNumber};
 use crate::words::GateWord;
 
-/// What becomes of a frame.
+/// What the hook does with a frame.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// It goes on to the stack, byte-identical (C7).
+    /// Passes it to the stack unmodified (C7).
     Pass,
-    /// It ends here.
+    /// Drops it.
     Drop,
-    /// It is turned round: this frame leaves instead.
+    /// Sends this reply in its place.
     Reply(Vec<u8>),
 }
 
 /// How a run ended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Outcome {
-    /// The counter that it raised (F11).
+    /// The counter that the run incremented (F11).
     pub verdict: Verdict,
-    /// What becomes of the frame.
+    /// What the hook does with the frame.
     pub action: Action,
-    /// A doorbell was rung on the way.
+    /// Whether the run rang a doorbell.
     pub rang: bool,
 }
 
-/// Rules broken on purpose, to prove that checkers notice (`paper-notes/rules.md`, "Planted bugs"). All off by default.
+/// Planted bugs, which the checkers must detect (see `paper-notes/rules.md`). All are off by default.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Plants {
     /// A1, F7: the tail is raised before the slot is filled.
     pub publish_before_fill: bool,
-    /// A2: a duplicate is answered from a cell that only new ops set.
+    /// A2: a duplicate's ack takes its op from a variable that only new ops set.
     pub stale_scratch: bool,
-    /// A2, A3: the op to acknowledge waits in one cell for all CPUs, which duplicates never set.
+    /// A2, A3: every ack takes its op from a variable that all CPUs share.
     pub shared_scratch: bool,
     /// A7: neither leader nor voter is checked against its address.
     pub source_unchecked: bool,
-    /// F4: a tag is taken for right.
+    /// F4: a wrong tag is accepted.
     pub tag_unchecked: bool,
     /// A8, P13: votes are set by a plain OR.
     pub vote_by_or: bool,
-    /// A11: a slot is reused whatever it holds.
+    /// A11: a slot is reused before it is released.
     pub reuse_unreleased: bool,
-    /// P13: a peer's maximum carries no epoch, so that any opening may count it.
+    /// P13: match indexes are not tagged with their epoch.
     pub untagged_maxima: bool,
-    /// P8, F0: a duplicate is acknowledged without a second look at the gate.
+    /// P8, F0: a duplicate is acknowledged without rechecking the gate.
     pub duplicate_unchecked: bool,
-    /// P8, F0: the gate word that decides is read after the configuration, so that the two may belong to
-    /// different openings.
+    /// P8, F0: the gate is reloaded after the configuration, so that the two may belong to different epochs.
     pub torn_gate: bool,
-    /// P22, L14: a question is answered whatever the time is.
+    /// P22, L14: the read cache ignores the lease's expiry.
     pub clock_unchecked: bool,
     /// P10, F8: in `disk` mode duplicates above `durable` are acknowledged.
     pub durable_ignored: bool,
 }
 
-/// The memory of one endpoint. Tests play user space on its fields.
+/// The shared memory of one endpoint. Tests act as user space by changing its fields.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Kernel {
     /// Load-time constants.
     pub params: Params,
     /// View, leader and members.
     pub config: Config,
-    /// Keys that tags may be made with, by their place (`elec_keys`, F4); none: refused.
+    /// The accepted keys, by slot (`elec_keys`, F4).
     pub keys: [Option<Key>; 2],
-    /// The words.
+    /// The gate, doorbells and per-peer words.
     pub control: Control,
     /// Quorum rounds.
     pub rounds: Vec<Round>,
     /// The log.
     pub slots: Vec<Slot>,
-    /// Answers to clients' questions (L14).
-    pub answers: Vec<Option<Answer>>,
-    /// Which of them were given since user space looked.
+    /// The read cache's entries (L14).
+    pub answers: Vec<Option<CacheEntry>>,
+    /// Whether each entry had a hit since user space last checked.
     pub answers_used: Vec<bool>,
-    /// Who may ask (L14).
+    /// The read cache's client allowlist (L14).
     pub callers: Vec<u64>,
-    /// One counter a verdict (F11).
+    /// One counter per verdict (F11).
     pub counters: [u64; Verdict::ALL.len()],
-    /// Rules broken on purpose.
+    /// The planted bugs.
     pub plants: Plants,
     /// Fault: the packet cannot be made into an ack (`DropAckFailed`).
     pub ack_fails: bool,
@@ -113,7 +112,7 @@ pub struct Kernel {
 }
 
 impl Kernel {
-    /// Fresh memory: everything zero, so everything is refused (D1).
+    /// Creates zeroed memory, which accepts no packet (D1).
     ///
     /// # Panics
     /// If `slots` or `window` is not a power of two.
@@ -146,27 +145,27 @@ impl Kernel {
         }
     }
 
-    /// The gate word.
+    /// Returns the gate word.
     pub fn gate(&self) -> GateWord {
         GateWord::unpack(self.control.gate)
     }
 
-    /// Compare-and-swap of the gate word.
+    /// Compares and swaps the gate word.
     pub fn swap_gate(&mut self, expected: GateWord, new: GateWord) -> bool {
-        swap(&mut self.control.gate, expected.pack(), new.pack()).is_ok()
+        cas(&mut self.control.gate, expected.pack(), new.pack()).is_ok()
     }
 
-    /// The counter of a verdict.
+    /// Returns the counter of a verdict.
     pub fn counter(&self, verdict: Verdict) -> u64 {
         self.counters[verdict as usize]
     }
 
-    /// The slot of the batch that begins with `first`.
+    /// Returns the slot of the batch that begins with `first`.
     pub fn slot(&self, first: OpNumber) -> &Slot {
         &self.slots[self.slot_index(first)]
     }
 
-    /// The round of the batch that ends with `last`.
+    /// Returns the round of the batch that ends with `last`.
     pub fn round_mut(&mut self, last: OpNumber) -> &mut Round {
         let index = self.round_index(last);
         &mut self.rounds[index]
@@ -186,7 +185,7 @@ impl Kernel {
 }
 
 /// Compare-and-swap: `Err` is the word that was found instead.
-fn swap(word: &mut u64, expected: u64, new: u64) -> Result<(), u64> {
+fn cas(word: &mut u64, expected: u64, new: u64) -> Result<(), u64> {
     if *word == expected {
         *word = new;
         Ok(())
@@ -196,7 +195,7 @@ fn swap(word: &mut u64, expected: u64, new: u64) -> Result<(), u64> {
 }
 
 impl Slot {
-    /// Whether this is the batch from `first` on, written in `epoch` (U2: what a drain verifies).
+    /// Returns whether the slot holds a batch of `epoch` and `view` that starts at `first` (U2).
     pub fn is_batch(&self, epoch: Epoch, view: u64, first: OpNumber) -> bool {
         self.epoch == u64::from(epoch.0) && self.view == view && self.first == first.0 && self.last >= first.0
     }

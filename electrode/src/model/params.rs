@@ -1,14 +1,13 @@
-//! The memory that kernel and user space share, as plain fields of the same meaning.
+//! The model's versions of the structs in `bpf/src/abi/shared.h`.
 //!
-//! Names are those of `bpf/src/abi/shared.h`, which says who writes what and when. The zero value of
-//! everything refuses (D1).
+//! That header documents who writes each field. Zeroed memory accepts no packet (D1).
 
 use std::net::SocketAddr;
 
 use crate::abi;
 use crate::types::ReplicaId;
 
-/// Constants of one loaded endpoint (`struct elec_params`), as far as ingress reads them.
+/// The load-time constants that the ingress program reads (`struct elec_params`).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Params {
     /// Hash of what all members must agree on.
@@ -17,11 +16,11 @@ pub struct Params {
     pub group: u32,
     /// Log slots, a power of two.
     pub slots: u32,
-    /// Payload room of one slot.
+    /// Payload capacity of one slot.
     pub slot_payload_bytes: u32,
     /// Quorum slots, a power of two.
     pub window: u32,
-    /// Our own life, written into acks.
+    /// This member's incarnation, written into acks.
     pub incarnation: u32,
     /// Our own address and port (`addr`, `port_be`, `ipv6`).
     pub own: SocketAddr,
@@ -37,27 +36,26 @@ pub struct Params {
     pub lease_required: bool,
     /// The group has keys (F4).
     pub authenticated: bool,
-    /// Places for answers, a power of two; 0: none are given (L14).
+    /// Read cache slots: a power of two, or 0 to disable the cache (L14).
     pub answers: u32,
-    /// Of the hashes of questions and callers.
+    /// Seed for hashing queries and client addresses.
     pub answer_seed: u64,
-    /// An ack keeps the incoming packet's CHECKSUM_PARTIAL: so at TC, where the mark travels with the
-    /// packet. At XDP there is no such mark and every ack has its full checksum.
+    /// Whether an ack inherits `CHECKSUM_PARTIAL` from its Prepare, as at TC. At XDP, every ack has a full checksum.
     pub partial_checksums: bool,
-    /// How often a program looks again when the log is busy (F7); [`BUSY_TRIES`] in the C program.
+    /// The retry limit for a busy log (F7). The C program uses [`BUSY_TRIES`].
     pub busy_tries: u32,
-    /// How often the compare-and-swap of a maximum or a vote is tried; [`SWAP_TRIES`] in the C program.
+    /// The retry limit for a CAS. The C program uses [`SWAP_TRIES`].
     pub swap_tries: u32,
 }
 
 impl Params {
-    /// The longest payload that is looked at (`elec_room`).
-    pub(super) fn room(&self) -> usize {
+    /// Returns the longest payload that the program processes (`elec_room`).
+    pub(super) fn payload_max(&self) -> usize {
         crate::abi::PAYLOAD_BYTES_MAX.max(self.slot_payload_bytes as usize)
     }
 }
 
-/// Looks at a busy log before a packet is given to user space (`ELEC_BUSY_TRIES`).
+/// Retries on a busy log before the packet is passed to user space (`ELEC_BUSY_TRIES`).
 pub const BUSY_TRIES: u32 = 32;
 /// Compare-and-swaps lost to other CPUs before a packet is given to user space (`ELEC_SWAP_TRIES`).
 pub const SWAP_TRIES: u32 = 8;
@@ -69,11 +67,11 @@ pub struct Config {
     pub view: u64,
     /// Its leader.
     pub leader: u32,
-    /// Where the members live; its length is `params.members`.
+    /// The members' addresses.
     pub members: Vec<SocketAddr>,
 }
 
-/// The words (`struct elec_control`).
+/// The gate, doorbells and per-peer words (`struct elec_control`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Control {
     /// The gate word.
@@ -82,12 +80,11 @@ pub struct Control {
     pub released: u64,
     /// Tagged: acknowledged by user space after fsync (F8).
     pub durable: u64,
-    /// Until when the gate may be used (F2).
+    /// Expiry time of the gate lease (F2).
     pub lease_ns: u64,
     /// The clock.
     pub virtual_now_ns: u64,
-    /// What a frame for us is addressed to ([`crate::words::mac_word`]). Not the model's to step over: it changes
-    /// with the interface alone.
+    /// The interface's MAC address ([`crate::words::mac_word`]). The model treats it as constant during a run.
     pub own_mac: u64,
     /// Ring when an op >= this is logged; zero: do not.
     pub ring_at_op: u64,
@@ -97,19 +94,19 @@ pub struct Control {
     pub ring_on_quorum: u64,
     /// Tagged: highest commit number seen (F10).
     pub commit: u64,
-    /// Last packet of the view's leader that said something new (U9).
+    /// Time of the leader's last packet that was not a duplicate (U9).
     pub last_leader_ns: u64,
-    /// Tagged: highest op that it has prepared (U9).
+    /// Tagged: highest op in the leader's Prepares (U9).
     pub heard_op: u64,
-    /// Tagged: highest count of its Commits (U9).
+    /// Tagged: highest sequence number in the leader's Commits (U9).
     pub heard_count: u64,
-    /// Until when questions may be answered (L14).
+    /// Time until which the read cache may respond (L14).
     pub answer_until_ns: u64,
-    /// Some were (L14).
+    /// Non-zero if the read cache had a hit (L14).
     pub answered: u64,
-    /// Tagged, a peer: cumulative maximum (L2).
+    /// Tagged: each peer's match index (L2).
     pub acked: [u64; abi::MEMBERS_MAX],
-    /// A peer's life whose acks count; zero: nobody's.
+    /// Each peer's expected incarnation. Zero matches none.
     pub incarnation: [u64; abi::MEMBERS_MAX],
 }
 

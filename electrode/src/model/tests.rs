@@ -1,5 +1,4 @@
-//! Frames in and out, and one walk through each rule. Every verdict has its packet in
-//! `tests/fixtures/`; here are the model's own properties.
+//! Unit tests of the model, and helpers for the explorer. `tests/fixtures/` has a packet for every verdict.
 
 use super::frame::{self, Checksum};
 use super::*;
@@ -11,10 +10,9 @@ use proptest::prelude::*;
 use std::net::SocketAddr;
 use zerocopy::{FromBytes, IntoBytes};
 
-/// Of leader and follower.
+/// The MAC addresses of the leader and the follower.
 const MACS: [frame::Mac; 2] = [mac(0), mac(1)];
 
-/// Of a member.
 const fn mac(id: u8) -> frame::Mac {
     [2, 0, 0, 0, 0, 1 + id]
 }
@@ -27,7 +25,7 @@ pub(super) fn members(ipv6: bool) -> Vec<SocketAddr> {
     (1..=3).map(|i| addr(i).parse().unwrap()).collect()
 }
 
-/// Member `me` of three; member 0 leads view 3. Follows if `me` is not the leader, else leads.
+/// Returns the memory of member `me` of three, with its gate open. Member 0 leads view 3.
 pub(super) fn kernel(me: u8, ipv6: bool) -> Kernel {
     let members = members(ipv6);
     let mut kernel = Kernel::new(Params {
@@ -87,7 +85,7 @@ pub(super) fn ack_frame(sender: u8, batch: &Batch) -> Vec<u8> {
     frame_between(false, sender, 0, &ack, &[])
 }
 
-/// What user space does before a Prepare leaves (L1).
+/// Publishes a round, as user space does before it sends the Prepare (L1).
 pub(super) fn open_round(kernel: &mut Kernel, batch: &Batch, voters: u32, threshold: u32) {
     *kernel.round_mut(batch.last) = Round {
         vote: words::vote_word(EPOCH, batch.last),
@@ -105,7 +103,7 @@ fn acked_op(outcome: &Outcome) -> Option<u64> {
     Some(header.last.get())
 }
 
-/// Computed apart from this code (RFC 1071 in Python): IPv4 with an odd payload, IPv6.
+/// The expected values come from a separate implementation of RFC 1071.
 #[test]
 fn checksums_agree_with_known_packets() {
     let v4 = frame::build(
@@ -128,12 +126,12 @@ fn checksums_agree_with_known_packets() {
 }
 
 #[test]
-fn a_checksum_that_comes_out_as_zero_is_sent_as_ones() {
+fn zero_checksum_is_sent_as_ones() {
     let (from, to) = ("10.0.0.1:1".parse().unwrap(), "10.0.0.2:2".parse().unwrap());
     let hits = (0..=u16::MAX).filter(|filler| {
         let frame = frame::build(MACS, from, to, &filler.to_be_bytes(), Checksum::Full);
-        let right = frame::parse(&frame, to).unwrap().checksum_is_right(&frame);
-        assert!(right, "{filler:#x}");
+        let is_valid = frame::parse(&frame, to).unwrap().checksum_is_right(&frame);
+        assert!(is_valid, "{filler:#x}");
         frame[40..42] == [0xff, 0xff]
     });
     assert_eq!(hits.count(), 1);
@@ -153,9 +151,9 @@ fn f7_a_new_op_is_logged_then_acknowledged() {
         assert_eq!(kernel.counter(Verdict::TxAck), 1);
 
         let Action::Reply(reply) = outcome.action else { unreachable!() };
-        let home = members(ipv6);
-        let datagram = frame::parse(&reply, home[0]).unwrap();
-        assert_eq!(datagram.from, home[1]);
+        let addrs = members(ipv6);
+        let datagram = frame::parse(&reply, addrs[0]).unwrap();
+        assert_eq!(datagram.from, addrs[1]);
         assert!(datagram.checksum_is_right(&reply) && !datagram.checksum_is_partial(&reply));
         let (ack, _) = wire::parse(datagram.payload(&reply)).unwrap();
         assert_eq!(*ack, wire::prepare_ok(&header, ReplicaId(1), 21, OpNumber(3)));
@@ -163,9 +161,8 @@ fn f7_a_new_op_is_logged_then_acknowledged() {
     }
 }
 
-/// The ack that the follower's kernel makes is a vote to the leader's.
 #[test]
-fn an_ack_is_a_vote() {
+fn follower_ack_counts_at_leader() {
     let (mut follower, mut leader) = (kernel(1, false), kernel(0, false));
     let batch = prepare(3, 1, 1);
     open_round(&mut leader, &batch, 0b110, 1);
@@ -178,24 +175,23 @@ fn an_ack_is_a_vote() {
     assert_eq!(leader.control.ring_on_quorum, 0);
 }
 
-/// Where the mark travels with the packet (TC), the ack is left half-summed as the Prepare was.
 #[test]
-fn a_partial_checksum_is_kept_where_the_hook_keeps_the_mark() {
-    for keeps in [false, true] {
+fn ack_inherits_partial_checksum_at_tc() {
+    for at_tc in [false, true] {
         let mut kernel = kernel(1, false);
-        kernel.params.partial_checksums = keeps;
+        kernel.params.partial_checksums = at_tc;
         let header = LEADER.prepare(&prepare(3, 1, 1), OpNumber(0), ReplicaSet::all(3), 0);
-        let home = members(false);
-        let frame = frame::build(MACS, home[0], home[1], header.as_bytes(), Checksum::Partial);
+        let addrs = members(false);
+        let frame = frame::build(MACS, addrs[0], addrs[1], header.as_bytes(), Checksum::Partial);
         let Action::Reply(reply) = kernel.process(&frame).action else { panic!() };
-        let datagram = frame::parse(&reply, home[0]).unwrap();
+        let datagram = frame::parse(&reply, addrs[0]).unwrap();
         assert!(datagram.checksum_is_right(&reply));
-        assert_eq!(datagram.checksum_is_partial(&reply), keeps);
+        assert_eq!(datagram.checksum_is_partial(&reply), at_tc);
     }
 }
 
 #[test]
-fn f7_a_lost_ack_is_made_again_for_the_resend() {
+fn f7_resend_recovers_failed_ack() {
     let mut kernel = kernel(1, false);
     let frame = prepare_frame(&prepare(3, 1, 1), 0, b"");
     kernel.ack_fails = true;
@@ -205,7 +201,6 @@ fn f7_a_lost_ack_is_made_again_for_the_resend() {
     assert_eq!((outcome.verdict, acked_op(&outcome)), (Verdict::TxAckRepeated, Some(1)));
 }
 
-/// Doorbells ring once, for what was reached, and not for one who is awake.
 #[test]
 fn doorbells_ring_once_when_reached() {
     let mut kernel = kernel(1, false);
@@ -220,9 +215,9 @@ fn doorbells_ring_once_when_reached() {
     assert_eq!((kernel.control.ring_at_op, kernel.control.ring_at_commit), (0, 0));
 }
 
-/// A busy log is waited for, and the batch is judged by the tail that comes out (F7).
+/// F7: the second batch is compared with the tail that the first one publishes.
 #[test]
-fn a_batch_waits_for_the_one_before_it() {
+fn append_waits_for_busy_log() {
     let mut kernel = kernel(1, false);
     let [mut first, mut second] = [1, 2].map(|op| Run::new(&prepare_frame(&prepare(3, op, op), 0, b""), 0));
     while !kernel.gate().busy {
@@ -242,12 +237,11 @@ fn a_batch_waits_for_the_one_before_it() {
     assert_eq!(kernel.gate().op, OpNumber(2));
 }
 
-/// Each plant breaks the rule that it names, and nothing else notices in a single quiet run.
 #[test]
-fn plants_break_their_rule() {
-    let planted = |plants: Plants, set_up: fn(&mut Kernel), frame: &[u8]| {
-        [Plants::default(), plants].map(|plants| {
-            let mut kernel = Kernel { plants, ..kernel(1, false) };
+fn planted_bugs_change_the_outcome() {
+    let planted = |bugs: Plants, set_up: fn(&mut Kernel), frame: &[u8]| {
+        [Plants::default(), bugs].map(|bugs| {
+            let mut kernel = Kernel { plants: bugs, ..kernel(1, false) };
             set_up(&mut kernel);
             let outcome = kernel.process(frame);
             (outcome.verdict, acked_op(&outcome))
@@ -255,36 +249,36 @@ fn plants_break_their_rule() {
     };
     let op = |op| prepare_frame(&prepare(3, op, op), 0, b"");
 
-    let plants = Plants { shared_scratch: true, ..Plants::default() };
+    let bugs = Plants { shared_scratch: true, ..Plants::default() };
     let duplicate: fn(&mut Kernel) = |k| k.control.gate |= 1;
-    let [sound, broken] = planted(plants, duplicate, &op(1));
-    assert_eq!((sound, broken), ((Verdict::TxAckRepeated, Some(1)), (Verdict::TxAckRepeated, Some(0))));
+    let [correct, broken] = planted(bugs, duplicate, &op(1));
+    assert_eq!((correct, broken), ((Verdict::TxAckRepeated, Some(1)), (Verdict::TxAckRepeated, Some(0))));
 
-    let plants = Plants { source_unchecked: true, ..Plants::default() };
+    let bugs = Plants { source_unchecked: true, ..Plants::default() };
     let header = LEADER.prepare(&prepare(3, 1, 1), OpNumber(0), ReplicaSet::all(3), 0);
-    let [sound, broken] = planted(plants, |_| (), &frame_between(false, 2, 1, &header, b""));
-    assert_eq!((sound, broken), ((Verdict::DropSource, None), (Verdict::TxAck, Some(1))));
+    let [correct, broken] = planted(bugs, |_| (), &frame_between(false, 2, 1, &header, b""));
+    assert_eq!((correct, broken), ((Verdict::DropSource, None), (Verdict::TxAck, Some(1))));
 
-    let plants = Plants { reuse_unreleased: true, ..Plants::default() };
+    let bugs = Plants { reuse_unreleased: true, ..Plants::default() };
     let full: fn(&mut Kernel) = |k| {
         for op in 1..=4 {
             k.process(&prepare_frame(&prepare(3, op, op), 0, b""));
         }
     };
-    let [sound, broken] = planted(plants, full, &op(5));
-    assert_eq!((sound, broken), ((Verdict::PassLogFull, None), (Verdict::TxAck, Some(5))));
+    let [correct, broken] = planted(bugs, full, &op(5));
+    assert_eq!((correct, broken), ((Verdict::PassLogFull, None), (Verdict::TxAck, Some(5))));
 
-    let plants = Plants { durable_ignored: true, ..Plants::default() };
+    let bugs = Plants { durable_ignored: true, ..Plants::default() };
     let disk: fn(&mut Kernel) = |k| {
         k.params.log_only = true;
         k.control.gate |= 1;
     };
-    let [sound, broken] = planted(plants, disk, &op(1));
-    assert_eq!((sound, broken), ((Verdict::DropNotDurable, None), (Verdict::TxAckRepeated, Some(1))));
+    let [correct, broken] = planted(bugs, disk, &op(1));
+    assert_eq!((correct, broken), ((Verdict::DropNotDurable, None), (Verdict::TxAckRepeated, Some(1))));
 }
 
 proptest! {
-    /// Whatever arrives: no panic, one counter raised, and without an accepted Prepare the log stays.
+    /// No input causes a panic, and only an acknowledged Prepare changes the log.
     #[test]
     fn any_mutation_ends_in_one_verdict(
         flips in proptest::collection::vec((0usize..160, any::<u8>()), 0..4),
@@ -310,15 +304,14 @@ proptest! {
             prop_assert_eq!(kernel.gate().op, OpNumber(0));
         }
         if let Action::Reply(reply) = &outcome.action {
-            let home = members(ipv6)[0];
-            let datagram = frame::parse(reply, home).unwrap();
+            let leader = members(ipv6)[0];
+            let datagram = frame::parse(reply, leader).unwrap();
             prop_assert!(datagram.checksum_is_right(reply));
             prop_assert_eq!(reply.len(), datagram.udp.start + 8 + abi::HEADER_BYTES);
         }
     }
 
-    /// Many Prepares in any order and number: the log is what contiguous delivery gives (C6), and every
-    /// ack names an op that the log held then (C2).
+    /// The log has no gaps (C6), and contains every op when it is acknowledged (C2).
     #[test]
     fn any_order_of_prepares_gives_a_contiguous_log(
         order in proptest::collection::vec((1u64..12, 0u64..3), 1..60),

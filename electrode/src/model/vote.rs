@@ -1,17 +1,17 @@
-//! A PrepareOk meets the quorum rounds: L2, L3.
+//! The model of a leader's counting of acks (L2, L3).
 //!
-//! Once it is known that the op was sent at all: first the sender's cumulative maximum, which is what commit
-//! is recounted from (L4), then its bit in the round, which is the hint that wakes user space.
+//! The program checks that the op was sent, and raises the sender's match index, from which user space
+//! recounts (L4). It then sets the sender's bit in the round, which decides when to wake user space.
 
 use super::ingress::{self, Next, Run};
-use super::{Kernel, Round, swap};
+use super::{Kernel, Round, cas};
 use crate::abi::Verdict;
 use crate::rules::{self, RoundState, Tally};
 use crate::types::{Epoch, OpNumber, ReplicaSet, View};
 
 /// Steps of a vote; `tries` counts the compare-and-swaps left.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum At {
+pub(super) enum Pc {
     LoadVote,
     ReadRound { vote: u64 },
     LoadAcked { round: RoundState },
@@ -22,36 +22,36 @@ pub(super) enum At {
     TakeQuorumBell { bell: u64 },
 }
 
-impl At {
-    /// Whether the step changes shared memory.
+impl Pc {
+    /// Returns whether the step changes shared memory.
     pub(super) fn writes(&self) -> bool {
-        matches!(self, At::SwapAcked { .. } | At::SwapVote { .. } | At::TakeQuorumBell { .. })
+        matches!(self, Pc::SwapAcked { .. } | Pc::SwapVote { .. } | Pc::TakeQuorumBell { .. })
     }
 
     fn next(self) -> Next {
-        Ok(ingress::At::Vote(self))
+        Ok(ingress::Pc::Vote(self))
     }
 }
 
 impl Run {
-    pub(super) fn vote(&mut self, at: At, kernel: &mut Kernel) -> Next {
-        match at {
-            At::LoadAcked { round } => {
+    pub(super) fn vote(&mut self, pc: Pc, kernel: &mut Kernel) -> Next {
+        match pc {
+            Pc::LoadAcked { round } => {
                 let sender = usize::from(self.header().sender);
                 self.merge_acked(round, kernel.control.acked[sender], kernel.params.swap_tries, kernel)
             }
-            At::SwapAcked { round, expected, tries } => {
+            Pc::SwapAcked { round, expected, tries } => {
                 let sender = usize::from(self.header().sender);
-                let merged = rules::merge_max(expected, self.tag(kernel), self.header().last());
+                let merged = rules::merge_max(expected, self.match_index_epoch(kernel), self.header().last());
                 let merged = merged.expect("only a greater word is swapped in");
-                match swap(&mut kernel.control.acked[sender], expected, merged) {
-                    Ok(()) => At::ReadVoters { round }.next(),
+                match cas(&mut kernel.control.acked[sender], expected, merged) {
+                    Ok(()) => Pc::ReadVoters { round }.next(),
                     Err(found) => self.merge_acked(round, found, tries, kernel),
                 }
             }
-            At::LoadVote => At::ReadRound { vote: self.round(kernel).vote }.next(),
-            // What stands behind the vote word belongs to it if the swap that follows succeeds (L1).
-            At::ReadRound { vote } => {
+            Pc::LoadVote => Pc::ReadRound { vote: self.round(kernel).vote }.next(),
+            // The round's fields match the vote word if the later CAS succeeds (L1).
+            Pc::ReadRound { vote } => {
                 let round = self.round(kernel);
                 let state = RoundState {
                     vote,
@@ -64,60 +64,59 @@ impl Run {
                 if !rules::was_sent(vote, state.op, self.gate.epoch, self.header().last()) {
                     return Err(Verdict::DropVoteStale);
                 }
-                At::LoadAcked { round: state }.next()
+                Pc::LoadAcked { round: state }.next()
             }
-            At::ReadVoters { round: state } => {
+            Pc::ReadVoters { round: state } => {
                 let round = self.round(kernel);
                 let voters = ReplicaSet::from_mask(round.voters);
                 let state = RoundState { voters, threshold: round.threshold, ..state };
                 self.cast(state, kernel.params.swap_tries)
             }
-            At::SwapVote { round, tries } => {
+            Pc::SwapVote { round, tries } => {
                 let vote = rules::vote_decision(&round, self.gate.epoch, self.header())?;
                 let by_or = kernel.plants.vote_by_or;
                 let word = &mut self.round(kernel).vote;
                 if by_or {
                     *word |= vote.word & !round.vote;
-                } else if let Err(found) = swap(word, round.vote, vote.word) {
+                } else if let Err(found) = cas(word, round.vote, vote.word) {
                     return self.cast(RoundState { vote: found, ..round }, tries);
                 }
                 match vote.tally {
                     Tally::Below => Err(Verdict::DropVote),
                     Tally::Above => Err(Verdict::DropVoteRepeated),
-                    Tally::Completes => At::LoadQuorumBell.next(),
+                    Tally::Completes => Pc::LoadQuorumBell.next(),
                 }
             }
-            At::LoadQuorumBell => match kernel.control.ring_on_quorum {
+            Pc::LoadQuorumBell => match kernel.control.ring_on_quorum {
                 0 => Err(Verdict::DropQuorumQuiet),
-                bell => At::TakeQuorumBell { bell }.next(),
+                bell => Pc::TakeQuorumBell { bell }.next(),
             },
-            At::TakeQuorumBell { bell } => {
-                let taken = swap(&mut kernel.control.ring_on_quorum, bell, 0).is_ok();
+            Pc::TakeQuorumBell { bell } => {
+                let taken = cas(&mut kernel.control.ring_on_quorum, bell, 0).is_ok();
                 Err(if taken { Verdict::PassQuorum } else { Verdict::DropQuorumQuiet })
             }
         }
     }
 
-    /// The epoch that a maximum is tagged with.
-    fn tag(&self, kernel: &Kernel) -> Epoch {
+    fn match_index_epoch(&self, kernel: &Kernel) -> Epoch {
         if kernel.plants.untagged_maxima { Epoch(0) } else { self.gate.epoch }
     }
 
     fn merge_acked(&self, round: RoundState, found: u64, tries: u32, kernel: &Kernel) -> Next {
-        match rules::merge_max(found, self.tag(kernel), self.header().last()) {
-            None => At::ReadVoters { round }.next(),
+        match rules::merge_max(found, self.match_index_epoch(kernel), self.header().last()) {
+            None => Pc::ReadVoters { round }.next(),
             Some(_) if tries == 0 => Err(Verdict::PassContended),
-            Some(_) => At::SwapAcked { round, expected: found, tries: tries - 1 }.next(),
+            Some(_) => Pc::SwapAcked { round, expected: found, tries: tries - 1 }.next(),
         }
     }
 
-    /// L2: a vote counts in the round that it is for, whatever votes came in between.
+    /// Tries to vote, after checking that the word still belongs to the ack's round (L2).
     fn cast(&self, round: RoundState, tries: u32) -> Next {
         rules::vote_decision(&round, self.gate.epoch, self.header())?;
         if tries == 0 {
             return Err(Verdict::PassContended);
         }
-        At::SwapVote { round, tries: tries - 1 }.next()
+        Pc::SwapVote { round, tries: tries - 1 }.next()
     }
 
     fn round<'k>(&self, kernel: &'k mut Kernel) -> &'k mut Round {

@@ -1,4 +1,4 @@
-//! Switches of a device, by the ioctl that `ethtool` uses.
+//! Gets and sets device features with the `ethtool` ioctl.
 
 use std::io;
 use std::mem;
@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 
 use socket2::{Domain, Socket, Type};
 
-/// Whether receive offload joins packets.
+/// Gets the GRO setting.
 pub(crate) const ETHTOOL_GGRO: u32 = 0x2b;
 
 /// `struct ethtool_value` of linux/ethtool.h.
@@ -16,9 +16,9 @@ struct EthtoolValue {
     data: u32,
 }
 
-/// Sends a command that takes and gives one number to an interface of the calling thread's namespace.
+/// Runs an `ethtool_value` command on an interface in this thread's namespace.
 pub(crate) fn ethtool(interface: &str, command: u32, data: u32) -> io::Result<u32> {
-    // Any socket will do: it says which namespace is meant.
+    // The socket only selects the namespace.
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
     let mut value = EthtoolValue { command, data };
     // SAFETY: all zero is a valid `ifreq`.
@@ -38,9 +38,8 @@ pub(crate) fn ethtool(interface: &str, command: u32, data: u32) -> io::Result<u3
     Ok(value.data)
 }
 
-/// Whether the device of this name joins datagrams on their way in (generic receive offload), before any program at TC sees
-/// them. What cannot be found out counts as a yes.
-pub(crate) fn joins_received(name: &str) -> bool {
+/// Returns whether the device may coalesce datagrams before TC programs see them. Assumes so if the query fails.
+pub(crate) fn has_gro(name: &str) -> bool {
     ethtool(name, ETHTOOL_GGRO, 0).map_or(true, |on| on != 0)
 }
 
@@ -49,13 +48,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_device_that_tells_nothing_may_join() {
-        assert!(joins_received("no-such-device"));
-        assert!(joins_received("a-name-that-is-longer-than-any"));
+    fn unknown_device_is_assumed_to_have_gro() {
+        assert!(has_gro("no-such-device"));
+        assert!(has_gro("a-name-that-is-longer-than-any"));
     }
 
     #[test]
-    fn the_loopback_device_tells() {
+    fn loopback_reports_gro_setting() {
         assert!(ethtool("lo", ETHTOOL_GGRO, 0).is_ok());
     }
 }

@@ -1,4 +1,4 @@
-//! Filters on clsact qdiscs, anybody's: where TC programs live before tcx (6.6).
+//! Lists the filters on clsact qdiscs, where TC programs attach before Linux 6.6.
 
 use std::io;
 
@@ -32,22 +32,22 @@ pub(crate) struct ClsactFilter {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FilterProgram {
     pub id: u32,
-    /// As whoever attached it named it: libbpf writes `name:[id]`.
+    /// The filter's name. libbpf sets it to `name:[id]`.
     pub name: String,
 }
 
-/// Major of TC_H_CLSACT, and the minors of its two halves.
+/// The major number of TC_H_CLSACT.
 const CLSACT: u16 = 0xffff;
-const HALVES: [(Direction, u16); 2] = [(Direction::Ingress, 0xfff2), (Direction::Egress, 0xfff3)];
+const MINORS: [(Direction, u16); 2] = [(Direction::Ingress, 0xfff2), (Direction::Egress, 0xfff3)];
 
 /// All filters on the interface's clsact qdisc; none if it has no such qdisc.
 pub(crate) fn clsact_filters(netlink: &mut Netlink, ifindex: u32) -> io::Result<Vec<ClsactFilter>> {
     let mut filters = Vec::new();
-    for (direction, minor) in HALVES {
+    for (direction, minor) in MINORS {
         let mut message = TcMessage::with_index(ifindex as i32);
         message.header.parent = TcHandle { major: CLSACT, minor };
-        let answers = netlink.request(RouteNetlinkMessage::GetTrafficFilter(message), NLM_F_DUMP)?;
-        filters.extend(answers.into_iter().filter_map(|answer| match answer {
+        let responses = netlink.request(RouteNetlinkMessage::GetTrafficFilter(message), NLM_F_DUMP)?;
+        filters.extend(responses.into_iter().filter_map(|response| match response {
             RouteNetlinkMessage::NewTrafficFilter(filter) => Some(from_message(direction, &filter)),
             _ => None,
         }));
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_is_told_from_other_filters() {
+    fn only_bpf_filters_have_a_program() {
         let mut message = TcMessage::with_index(3);
         message.header.info = 49152 << 16 | 0x0300;
         message.header.handle = TcHandle { major: 0, minor: 1 };
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interface_without_the_qdisc_has_no_filters() {
+    fn interface_without_qdisc_has_no_filters() {
         assert_eq!(clsact_filters(&mut Netlink::open().unwrap(), 1).unwrap(), []);
     }
 }

@@ -1,4 +1,4 @@
-//! Whether a device keeps departure times.
+//! Detects the fq qdisc, which honours packet departure times.
 
 use std::io;
 
@@ -8,11 +8,11 @@ use netlink_packet_route::tc::{TcAttribute, TcMessage};
 
 use super::Netlink;
 
-/// Whether all that leaves by an interface of this thread's network namespace passes an fq qdisc.
+/// Returns whether every TX queue of an interface uses fq.
 pub(crate) fn has_fq(ifindex: u32) -> io::Result<bool> {
-    let question = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::with_index(ifindex as i32));
-    let answers = Netlink::open()?.request(question, NLM_F_DUMP)?;
-    let attributes = answers.iter().filter_map(|answer| match answer {
+    let request = RouteNetlinkMessage::GetQueueDiscipline(TcMessage::with_index(ifindex as i32));
+    let responses = Netlink::open()?.request(request, NLM_F_DUMP)?;
+    let attributes = responses.iter().filter_map(|response| match response {
         RouteNetlinkMessage::NewQueueDiscipline(qdisc) if qdisc.header.index == ifindex as i32 => {
             Some(&qdisc.attributes)
         }
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_queue_has_to_be_one() {
+    fn every_queue_must_be_fq() {
         assert!(are_fq(["fq", "clsact"]) && are_fq(["mq", "fq", "fq"]));
         assert!(!are_fq(["mq", "fq", "fq_codel"]) && !are_fq(["noqueue"]) && !are_fq(["clsact"]));
     }

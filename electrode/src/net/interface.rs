@@ -1,4 +1,4 @@
-//! Which interface carries an endpoint, and what kind of device it is.
+//! Lists network interfaces and finds the one that an endpoint uses.
 
 #[cfg(any(portable, test))]
 mod ifaddrs;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use self::ifaddrs as source;
 #[cfg(not(portable))]
 use self::netlink as source;
-pub(crate) use self::source::holders;
+pub(crate) use self::source::interfaces_with_address;
 use crate::error::{Error, Result};
 
 /// Where the XDP program runs.
@@ -69,7 +69,7 @@ impl Interface {
         source::all()
     }
 
-    /// Whether it is still there; one that was made again under its name is another.
+    /// Checks by index, so an interface that was recreated under the same name does not count.
     #[cfg(ebpf)]
     pub(crate) fn exists(&self) -> bool {
         let mut name: [libc::c_char; libc::IF_NAMESIZE] = [0; libc::IF_NAMESIZE];
@@ -78,9 +78,9 @@ impl Interface {
         !found.is_null()
     }
 
-    /// Whether it only holds addresses: no packet comes or goes there but from this host to itself.
+    /// Returns whether the interface only holds addresses and carries no traffic to other hosts.
     #[cfg(ebpf)]
-    pub(crate) fn leads_nowhere(&self) -> bool {
+    pub(crate) fn is_host_local(&self) -> bool {
         self.loopback || self.kind.as_deref() == Some("dummy")
     }
 
@@ -94,10 +94,10 @@ impl Interface {
     pub fn find(addr: IpAddr, name: Option<&str>) -> Result<Self> {
         let fail = |reason: String| Error::Interface { addr, name: name.map(str::to_owned), reason };
         let all = Self::all()?;
-        let mut holders = holders(addr)?;
+        let mut indices = interfaces_with_address(addr)?;
         if addr.is_loopback() {
-            // All of 127.0.0.0/8, of which the kernel lists one address.
-            holders.extend(all.iter().filter(|i| i.loopback).map(|i| i.index));
+            // The loopback interface has all of 127.0.0.0/8, but lists only one address.
+            indices.extend(all.iter().filter(|i| i.loopback).map(|i| i.index));
         }
         let index = match name {
             Some(name) => {
@@ -105,12 +105,12 @@ impl Interface {
                     let names: Vec<_> = all.iter().map(|i| i.name.as_str()).collect();
                     return Err(fail(format!("it does not exist; available: {}", names.join(", "))));
                 };
-                if holders.is_empty() {
+                if indices.is_empty() {
                     return Err(fail("no interface of this host has the address".into()));
                 }
                 named.index
             }
-            None => holders.first().copied().ok_or_else(|| fail("no interface has this address".into()))?,
+            None => indices.first().copied().ok_or_else(|| fail("no interface has this address".into()))?,
         };
         all.into_iter().find(|i| i.index == index).ok_or_else(|| fail("it has just disappeared".into()))
     }

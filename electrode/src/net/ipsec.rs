@@ -1,5 +1,5 @@
-//! Which members' packets the host must not send in clear: policies of the kernel's IPsec, made by `ip xfrm policy`, strongSwan and
-//! the like. The stack obeys them; a copy that a program addresses itself passes them by.
+//! Tracks the host's IPsec policies, as set by `ip xfrm policy` or strongSwan. The egress program's copies
+//! bypass these policies, so packets that they cover must go through the stack.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -14,19 +14,19 @@ use netlink_sys::protocols::NETLINK_XFRM;
 
 use super::Netlink;
 
-/// The policies for what leaves this host, kept up to date by the kernel's announcements: without privileges they cannot be
-/// listed again.
+/// The outbound policies. They are updated from netlink notifications, because they cannot be listed again
+/// after privileges are dropped.
 pub(super) struct Policies {
     /// `None`: this kernel has no IPsec.
     events: Option<Netlink<XfrmMessage>>,
-    out: Vec<Policy>,
-    /// Some changes were lost: anything may be to be protected.
-    is_unsure: bool,
+    outbound: Vec<Policy>,
+    /// Set after notifications were lost. All traffic is then assumed to be covered.
+    is_stale: bool,
 }
 
 struct Policy {
     info: UserPolicyInfo,
-    /// The packet is to be protected, or must not leave at all.
+    /// Whether the policy transforms or blocks packets.
     protects: bool,
 }
 
@@ -36,74 +36,74 @@ impl Policies {
             Err(e) if e.raw_os_error() == Some(libc::EPROTONOSUPPORT) => None,
             events => Some(events?),
         };
-        let mut policies = Self { events, out: Vec::new(), is_unsure: false };
+        let mut policies = Self { events, outbound: Vec::new(), is_stale: false };
         if policies.events.is_some() {
-            let question = XfrmMessage::GetPolicy(DelGetMessage::default());
-            for answer in Netlink::connect(NETLINK_XFRM)?.request(question, NLM_F_DUMP)? {
-                policies.learn(answer);
+            let request = XfrmMessage::GetPolicy(DelGetMessage::default());
+            for response in Netlink::connect(NETLINK_XFRM)?.request(request, NLM_F_DUMP)? {
+                policies.apply(response);
             }
         }
         Ok(policies)
     }
 
-    /// Descriptor for poll; -1, which is passed over, if nothing can come.
+    /// Returns the descriptor to poll. Without IPsec it is -1, which `poll` ignores.
     pub(super) fn as_raw_fd(&self) -> i32 {
         self.events.as_ref().map_or(-1, Netlink::as_raw_fd)
     }
 
-    /// Takes what was announced.
-    pub(super) fn follow(&mut self) {
+    /// Applies the pending notifications.
+    pub(super) fn update(&mut self) {
         match self.events.as_mut().map(Netlink::changes) {
-            Some(Ok(Some(changes))) => changes.into_iter().for_each(|change| self.learn(change)),
-            Some(Ok(None) | Err(_)) => self.is_unsure = true,
+            Some(Ok(Some(changes))) => changes.into_iter().for_each(|change| self.apply(change)),
+            Some(Ok(None) | Err(_)) => self.is_stale = true,
             None => {}
         }
     }
 
-    fn learn(&mut self, message: XfrmMessage) {
+    fn apply(&mut self, message: XfrmMessage) {
         match message {
             XfrmMessage::AddPolicy(ModifyMessage { user_policy_info: info, nlas })
             | XfrmMessage::UpdatePolicy(ModifyMessage { user_policy_info: info, nlas }) => {
-                self.out.retain(|known| known.info.index != info.index);
+                self.outbound.retain(|known| known.info.index != info.index);
                 if info.direction == XFRM_POLICY_OUT {
                     let transforms =
                         |nla: &XfrmAttrs| matches!(nla, XfrmAttrs::Template(all) if !all.is_empty());
                     let protects = info.action == XFRM_POLICY_BLOCK || nlas.iter().any(transforms);
-                    self.out.push(Policy { info, protects });
+                    self.outbound.push(Policy { info, protects });
                 }
             }
             XfrmMessage::DeletePolicy(DelGetMessage { user_policy_id: id, .. }) => {
-                let is_meant = |policy: &Policy| {
+                let matches_id = |policy: &Policy| {
                     let info = &policy.info;
                     info.direction == id.direction && (info.index == id.index || info.selector == id.selector)
                 };
-                // Of several that look alike nobody knows which one is gone: they stay, which costs speed only.
-                if self.out.iter().filter(|policy| is_meant(policy)).count() == 1 {
-                    self.out.retain(|policy| !is_meant(policy));
+                // If several policies match, keep them all. That costs only performance.
+                if self.outbound.iter().filter(|policy| matches_id(policy)).count() == 1 {
+                    self.outbound.retain(|policy| !matches_id(policy));
                 }
             }
-            XfrmMessage::FlushPolicy(_) => self.out.clear(),
+            XfrmMessage::FlushPolicy(_) => self.outbound.clear(),
             _ => {}
         }
     }
 
     /// Whether some datagrams may have to go through the stack.
-    pub(super) fn protect_anything(&self) -> bool {
-        self.is_unsure || self.out.iter().any(|policy| policy.protects)
+    pub(super) fn covers_any(&self) -> bool {
+        self.is_stale || self.outbound.iter().any(|policy| policy.protects)
     }
 
-    /// Whether a datagram must go through the stack. The policy with the lowest number decides.
-    pub(super) fn protect(&self, from: SocketAddr, to: SocketAddr) -> bool {
+    /// Returns whether a datagram must go through the stack. The matching policy with the lowest priority value decides.
+    pub(super) fn covers(&self, from: SocketAddr, to: SocketAddr) -> bool {
         let applies = |policy: &&Policy| selects(&policy.info.selector, from, to);
-        let first = self.out.iter().filter(applies).min_by_key(|policy| policy.info.priority);
-        self.is_unsure || first.is_some_and(|policy| policy.protects)
+        let first = self.outbound.iter().filter(applies).min_by_key(|policy| policy.info.priority);
+        self.is_stale || first.is_some_and(|policy| policy.protects)
     }
 }
 
 fn selects(selector: &Selector, from: SocketAddr, to: SocketAddr) -> bool {
     let family = if to.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
     let port = |port: u16, wanted: u16, mask: u16| (port ^ wanted) & mask == 0;
-    // 0: of any family.
+    // Zero is a wildcard.
     [0, family].contains(&i32::from(selector.family))
         && [0, libc::IPPROTO_UDP].contains(&i32::from(selector.proto))
         && is_within(to.ip(), &selector.daddr, selector.prefixlen_d)
@@ -114,7 +114,7 @@ fn selects(selector: &Selector, from: SocketAddr, to: SocketAddr) -> bool {
 
 fn is_within(addr: IpAddr, network: &Address, prefix: u8) -> bool {
     let bits = |bytes: &[u8]| {
-        bytes.iter().enumerate().fold(0u128, |bits, (at, byte)| bits | u128::from(*byte) << (120 - 8 * at))
+        bytes.iter().enumerate().fold(0u128, |bits, (i, byte)| bits | u128::from(*byte) << (120 - 8 * i))
     };
     let addr = match addr {
         IpAddr::V4(v4) => bits(&v4.octets()),
@@ -136,26 +136,26 @@ mod tests {
     }
 
     fn policies(all: &[(Selector, u32, bool)]) -> Policies {
-        let policy = |(at, (selector, priority, protects)): (usize, &(Selector, u32, bool))| {
+        let policy = |(i, (selector, priority, protects)): (usize, &(Selector, u32, bool))| {
             let (selector, priority) = (*selector, *priority);
             let info = UserPolicyInfo {
                 selector,
                 priority,
-                index: at as u32 + 1,
+                index: i as u32 + 1,
                 direction: XFRM_POLICY_OUT,
                 ..UserPolicyInfo::default()
             };
             Policy { info, protects: *protects }
         };
-        Policies { events: None, out: all.iter().enumerate().map(policy).collect(), is_unsure: false }
+        Policies { events: None, outbound: all.iter().enumerate().map(policy).collect(), is_stale: false }
     }
 
     fn protects(policies: &Policies, to: &str) -> bool {
-        policies.protect("10.0.0.1:7100".parse().unwrap(), to.parse().unwrap())
+        policies.covers("10.0.0.1:7100".parse().unwrap(), to.parse().unwrap())
     }
 
     #[test]
-    fn the_first_policy_that_fits_decides() {
+    fn lowest_priority_value_wins() {
         let (net, host) = (selector([10, 0, 0, 0], 24), selector([10, 0, 0, 3], 32));
         let all = policies(&[(net, 20, true), (host, 10, false)]);
         let found = ["10.0.0.2:7100", "10.0.0.3:7100", "10.0.1.2:7100", "[fd00::2]:7100"]
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_and_protocols_count() {
+    fn selector_matches_port_and_protocol() {
         let of_port = |port, mask| Selector { dport: port, dport_mask: mask, ..selector([10, 0, 0, 2], 32) };
         let all = policies(&[(of_port(7100, u16::MAX), 0, true)]);
         assert_eq!(["10.0.0.2:7100", "10.0.0.2:7101"].map(|to| protects(&all, to)), [true, false]);
@@ -173,14 +173,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_gone_protects_nobody() {
+    fn deleted_policy_no_longer_applies() {
         let host = selector([10, 0, 0, 2], 32);
         let mut all = policies(&[(host, 0, true)]);
-        let mut gone = DelGetMessage::default();
-        (gone.user_policy_id.selector, gone.user_policy_id.direction) = (host, XFRM_POLICY_OUT);
-        all.learn(XfrmMessage::DeletePolicy(gone));
+        let mut deletion = DelGetMessage::default();
+        (deletion.user_policy_id.selector, deletion.user_policy_id.direction) = (host, XFRM_POLICY_OUT);
+        all.apply(XfrmMessage::DeletePolicy(deletion));
         assert!(!protects(&all, "10.0.0.2:7100"));
-        all.is_unsure = true;
+        all.is_stale = true;
         assert!(protects(&all, "10.0.0.2:7100"), "changes were lost");
     }
 }

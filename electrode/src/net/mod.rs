@@ -1,7 +1,5 @@
-//! What the kernel's own tables say: interfaces, routes, neighbours. No address is configured twice.
+//! Sockets, and queries of the kernel's interface, route and neighbour tables.
 
-#[cfg(target_os = "linux")]
-mod carrier;
 #[cfg(target_os = "linux")]
 mod ethtool;
 #[cfg(target_os = "linux")]
@@ -23,25 +21,25 @@ mod raw_addr;
 #[cfg(ebpf)]
 mod raw_tc;
 pub(crate) mod socket;
+#[cfg(target_os = "linux")]
+mod template_route;
 
 #[cfg(ebpf)]
 mod tables;
 #[cfg(target_os = "linux")]
 mod xdp_features;
 
-#[cfg(target_os = "linux")]
-pub(crate) use carrier::{CARRIER_V4, has_carrier_route};
 #[cfg(all(feature = "fabric", target_os = "linux"))]
 pub(crate) use ethtool::ethtool;
 #[cfg(target_os = "linux")]
-pub(crate) use ethtool::joins_received;
+pub(crate) use ethtool::has_gro;
 #[cfg(target_os = "linux")]
 pub use filters::Direction;
 #[cfg(target_os = "linux")]
 pub(crate) use filters::{ClsactFilter, clsact_filters};
 #[cfg(target_os = "linux")]
 pub(crate) use fq::has_fq;
-pub(crate) use interface::holders;
+pub(crate) use interface::interfaces_with_address;
 pub use interface::{Interface, XdpMode, XdpProgram};
 #[cfg(target_os = "linux")]
 pub(crate) use netlink::Netlink;
@@ -51,15 +49,17 @@ pub(crate) use path_mtu::PathMtu;
 #[cfg(ebpf)]
 pub(crate) use qdisc_lock::QdiscLock;
 #[cfg(ebpf)]
-pub(crate) use raw_tc::{FilterAt, RawTc};
+pub(crate) use raw_tc::{FilterId, RawTc};
 pub use socket::SocketStats;
 #[cfg(ebpf)]
 pub(crate) use tables::is_local;
 #[cfg(target_os = "linux")]
+pub(crate) use template_route::{TEMPLATE_ADDR_V4, has_template_route};
+#[cfg(target_os = "linux")]
 pub(crate) use xdp_features::native_xdp;
 
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn joins_received(_name: &str) -> bool {
+pub(crate) fn has_gro(_name: &str) -> bool {
     false
 }
 

@@ -1,4 +1,4 @@
-//! Synchronous questions to the kernel over netlink; what is asked stands beside who asks.
+//! A synchronous netlink client. The specific requests are in the modules that need them.
 
 use std::io;
 use std::marker::PhantomData;
@@ -10,10 +10,10 @@ use netlink_packet_core::{
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
 
-/// A list is read so often before it counts as one that cannot be read.
+/// The number of attempts at a dump that concurrent changes keep interrupting.
 const DUMPS_MAX: usize = 10;
 
-/// A netlink socket in the namespace of the thread that opened it; `M` is what its protocol says.
+/// A netlink socket in the namespace of the thread that opened it. `M` is the protocol's message type.
 pub(crate) struct Netlink<M = RouteNetlinkMessage> {
     socket: Socket,
     sequence: u32,
@@ -35,14 +35,13 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
         Ok(Self { socket, sequence: 0, messages: PhantomData })
     }
 
-    /// Opens a socket that also hears of changes in multicast groups.
+    /// Opens a socket that also receives the notifications of these multicast groups.
     #[cfg(ebpf)]
     pub(crate) fn subscribe(protocol: isize, groups: &[u32]) -> io::Result<Self> {
         let mut netlink = Self::connect(protocol)?;
         for &group in groups {
             netlink.socket.add_membership(group)?;
         }
-        // The answers of the kernel come from port 0 as before; connect would not change that.
         netlink.sequence = 1;
         Ok(netlink)
     }
@@ -53,11 +52,11 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
         std::os::fd::AsRawFd::as_raw_fd(&self.socket)
     }
 
-    /// Sends one request and collects its answers. A list that changed while it was read is read again.
+    /// Sends a request and collects the responses. Repeats a dump if the table changed during it.
     pub(crate) fn request(&mut self, message: M, flags: u16) -> io::Result<Vec<M>> {
         for _ in 0..DUMPS_MAX {
-            if let Some(answers) = self.request_once(message.clone(), flags)? {
-                return Ok(answers);
+            if let Some(responses) = self.request_once(message.clone(), flags)? {
+                return Ok(responses);
             }
         }
         Err(io::Error::new(
@@ -66,7 +65,7 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
         ))
     }
 
-    /// `None`: the answers do not belong together, for something changed between them.
+    /// Returns `None` if the dump was interrupted.
     fn request_once(&mut self, message: M, flags: u16) -> io::Result<Option<Vec<M>>> {
         self.sequence += 1;
         let mut header = NetlinkHeader::default();
@@ -78,20 +77,21 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
         packet.serialize(&mut bytes);
         self.socket.send(&bytes, 0)?;
 
-        let is_list = flags & NLM_F_DUMP == NLM_F_DUMP;
-        let mut answers = Answers { taken: Vec::new(), is_whole: true, is_list };
+        let is_dump = flags & NLM_F_DUMP == NLM_F_DUMP;
+        let mut responses = Responses { messages: Vec::new(), is_consistent: true, is_dump };
         loop {
             let (datagram, _) = self.socket.recv_from_full()?;
             for message in split(&datagram)? {
-                if message.header.sequence_number == self.sequence && answers.take(message)? {
-                    return Ok(answers.is_whole.then_some(answers.taken));
+                if message.header.sequence_number == self.sequence && responses.push(message)? {
+                    return Ok(responses.is_consistent.then_some(responses.messages));
                 }
             }
         }
     }
 
-    /// Changes that arrived, for a subscribed socket. `None`: some were lost, look at everything again. What was queued then
-    /// is older than that look, and gone.
+    /// Receives notifications on a subscribed socket. `None` means that the queue overflowed and the caller
+    /// must read the tables again. The queued notifications are then discarded, because they predate that
+    /// read.
     #[cfg(ebpf)]
     pub(crate) fn changes(&mut self) -> io::Result<Option<Vec<M>>> {
         match self.socket.recv_from_full() {
@@ -105,7 +105,7 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
                     .collect(),
             )),
             Err(e) if e.raw_os_error() == Some(libc::ENOBUFS) => {
-                self.forget_queued();
+                self.discard_queued();
                 Ok(None)
             }
             Err(e) => Err(e),
@@ -114,7 +114,7 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
 
     /// Empties the queue, however often it overflows meanwhile.
     #[cfg(ebpf)]
-    fn forget_queued(&mut self) {
+    fn discard_queued(&mut self) {
         loop {
             match self.socket.recv(&mut Vec::with_capacity(1), libc::MSG_DONTWAIT) {
                 Err(e) if !matches!(e.raw_os_error(), Some(libc::ENOBUFS | libc::EINTR)) => return,
@@ -124,24 +124,24 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
     }
 }
 
-/// What has come of the answers to one request.
-struct Answers<M> {
-    taken: Vec<M>,
-    is_whole: bool,
-    is_list: bool,
+/// Collects the responses to one request.
+struct Responses<M> {
+    messages: Vec<M>,
+    is_consistent: bool,
+    is_dump: bool,
 }
 
-impl<M: NetlinkDeserializable> Answers<M> {
-    /// Takes the next one; whether it was the last.
-    fn take(&mut self, message: NetlinkMessage<M>) -> io::Result<bool> {
-        self.is_whole &= message.header.flags & NLM_F_DUMP_INTR == 0;
+impl<M: NetlinkDeserializable> Responses<M> {
+    /// Adds a message and returns whether it was the last.
+    fn push(&mut self, message: NetlinkMessage<M>) -> io::Result<bool> {
+        self.is_consistent &= message.header.flags & NLM_F_DUMP_INTR == 0;
         match message.payload {
             NetlinkPayload::Done(_) => Ok(true),
             NetlinkPayload::Error(e) if e.code.is_some() => Err(e.to_io()),
             NetlinkPayload::Error(_) => Ok(true),
             NetlinkPayload::InnerMessage(inner) => {
-                self.taken.push(inner);
-                Ok(!self.is_list)
+                self.messages.push(inner);
+                Ok(!self.is_dump)
             }
             _ => Ok(false),
         }
@@ -170,35 +170,35 @@ mod tests {
     use netlink_packet_core::DoneMessage;
     use netlink_packet_route::neighbour::NeighbourMessage;
 
-    /// The kernel marks some message of such a list, not always the last one.
+    /// The kernel may flag any message of the dump, not only the last.
     #[test]
-    fn a_list_that_changed_while_it_was_read_is_not_whole() {
+    fn interrupted_dump_is_inconsistent() {
         for marked in [None, Some(0), Some(1), Some(2)] {
-            let mut answers = Answers { taken: Vec::new(), is_whole: true, is_list: true };
-            for at in 0..3 {
+            let mut responses = Responses { messages: Vec::new(), is_consistent: true, is_dump: true };
+            for i in 0..3 {
                 let mut header = NetlinkHeader::default();
-                header.flags = if marked == Some(at) { NLM_F_DUMP_INTR } else { 0 };
+                header.flags = if marked == Some(i) { NLM_F_DUMP_INTR } else { 0 };
                 let entry = RouteNetlinkMessage::NewNeighbour(NeighbourMessage::default());
-                let payload = match at {
+                let payload = match i {
                     2 => NetlinkPayload::Done(DoneMessage::default()),
                     _ => NetlinkPayload::InnerMessage(entry),
                 };
-                assert_eq!(answers.take(NetlinkMessage::new(header, payload)).unwrap(), at == 2);
+                assert_eq!(responses.push(NetlinkMessage::new(header, payload)).unwrap(), i == 2);
             }
-            assert_eq!((answers.taken.len(), answers.is_whole), (2, marked.is_none()), "{marked:?}");
+            assert_eq!(
+                (responses.messages.len(), responses.is_consistent),
+                (2, marked.is_none()),
+                "{marked:?}"
+            );
         }
     }
 
-    /// The kernel tells of changes through a queue with an end. After a loss the tables are read, and what is queued is older.
     #[cfg(all(feature = "fabric", ebpf))]
     #[test]
-    fn nothing_that_was_queued_before_a_loss_is_heard_after_it() {
+    fn overflow_discards_queued_notifications() {
         const RTNLGRP_LINK: u32 = 1;
         let Ok(netns) = crate::fabric::NetNs::new() else {
-            return electrode_testkit::skip(
-                "nothing_that_was_queued_before_a_loss_is_heard_after_it",
-                "it needs root",
-            );
+            return electrode_testkit::skip("overflow_discards_queued_notifications", "it needs root");
         };
         let subscribe = || Netlink::<RouteNetlinkMessage>::subscribe(NETLINK_ROUTE, &[RTNLGRP_LINK]);
         let mut events = netns.run(subscribe).unwrap().unwrap();

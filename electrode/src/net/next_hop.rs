@@ -1,8 +1,8 @@
-//! Hardware addresses that the programs need, taken from the kernel's tables and kept up to date.
+//! Keeps the programs' MAC addresses in sync with the kernel's tables.
 //!
-//! The broadcast program addresses copies itself and therefore needs each peer's next hop; the ingress programs answer
-//! only what was sent to the interface's own address. A thread listens to the kernel's announcements; the endpoint's
-//! own thread never asks.
+//! The egress program addresses its copies itself, so it needs each peer's next hop. The ingress programs
+//! reply only to frames sent to the interface's own address. A background thread follows netlink
+//! notifications, so that the endpoint's thread never waits for a query.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -27,7 +27,7 @@ const RTNLGRP_IPV4_ROUTE: u32 = 7;
 const RTNLGRP_IPV4_RULE: u32 = 8;
 const RTNLGRP_IPV6_ROUTE: u32 = 11;
 const RTNLGRP_IPV6_RULE: u32 = 19;
-/// What a next hop depends on.
+/// The notifications that can change a next hop.
 const GROUPS: [u32; 6] = [
     RTNLGRP_LINK,
     RTNLGRP_NEIGH,
@@ -37,59 +37,59 @@ const GROUPS: [u32; 6] = [
     RTNLGRP_IPV6_RULE,
 ];
 
-/// Where the words ([`mac_word`]) go: the control map.
+/// Stores MAC addresses, encoded by [`mac_word`], in the control map.
 pub(crate) trait NextHops: Send + Sync + 'static {
-    /// Stores a peer's word.
+    /// Stores the address of a peer's next hop.
     fn set(&self, peer: usize, word: u64);
-    /// Stores the interface's own.
+    /// Stores the interface's own address.
     fn set_own(&self, word: u64);
-    /// Stores whether the host protects anything that it sends.
-    fn set_protects(&self, protects: bool);
+    /// Stores whether an IPsec policy covers any outgoing traffic.
+    fn set_ipsec_active(&self, active: bool);
 }
 
 /// Follows the tables until it is dropped.
 pub(crate) struct Watcher {
-    orders: Arc<Orders>,
+    shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// What its thread is told, and what it tells.
-struct Orders {
-    /// Wakes it.
-    bell: File,
-    stops: AtomicBool,
-    /// Peers that are elsewhere now.
+/// State shared with the watcher thread.
+struct Shared {
+    /// An eventfd that wakes the thread.
+    wakeup: File,
+    stop: AtomicBool,
+    /// Pending changes of peer addresses.
     moved: Mutex<Vec<(usize, SocketAddr)>>,
     /// The interface that carries the endpoint.
     ifindex: AtomicU32,
-    /// What the thread tells: VLAN devices stand on it.
-    carries_vlans: AtomicBool,
+    /// Set by the thread if the interface is the parent of a VLAN device.
+    has_vlans: AtomicBool,
 }
 
-impl Orders {
+impl Shared {
     fn new(ifindex: u32) -> Result<Self> {
         // SAFETY: eventfd has no preconditions; the result is checked.
-        let bell = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
-        if bell < 0 {
+        let wakeup = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
+        if wakeup < 0 {
             return Err(Error::io("eventfd")(io::Error::last_os_error()));
         }
-        // SAFETY: a descriptor that was just made and that nobody else owns.
-        let bell: File = unsafe { std::os::fd::FromRawFd::from_raw_fd(bell) };
+        // SAFETY: the descriptor is new and has no other owner.
+        let wakeup: File = unsafe { std::os::fd::FromRawFd::from_raw_fd(wakeup) };
         Ok(Self {
-            bell,
-            stops: AtomicBool::new(false),
+            wakeup,
+            stop: AtomicBool::new(false),
             moved: Mutex::default(),
             ifindex: AtomicU32::new(ifindex),
-            carries_vlans: AtomicBool::new(false),
+            has_vlans: AtomicBool::new(false),
         })
     }
 
-    fn ring(&self) {
-        let _ = (&self.bell).write(&1u64.to_ne_bytes());
+    fn wake(&self) {
+        let _ = (&self.wakeup).write(&1u64.to_ne_bytes());
     }
 
     fn take_moved(&self) -> Vec<(usize, SocketAddr)> {
-        let _ = (&self.bell).read(&mut [0; 8]);
+        let _ = (&self.wakeup).read(&mut [0; 8]);
         std::mem::take(&mut *self.moved.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -103,25 +103,24 @@ struct Table {
     /// Next hop of each peer on our interface; `None` if it is reached otherwise or not at all.
     via: Vec<Option<IpAddr>>,
     sink: Arc<dyn NextHops>,
-    /// Somebody wants to know of VLANs.
-    at_xdp: bool,
+    watch_vlans: bool,
 }
 
 impl Table {
     fn refresh(&mut self) -> io::Result<()> {
-        self.sink.set_protects(self.policies.protect_anything());
-        // What cannot be had of one kind is no reason to go on with what is old of the other.
-        let own = self.netlink.hardware_address(self.ifindex).map(|mac| self.sink.set_own(mac_word(mac)));
+        self.sink.set_ipsec_active(self.policies.covers_any());
+        // Refresh both, even if one fails.
+        let own = self.netlink.mac_address(self.ifindex).map(|mac| self.sink.set_own(mac_word(mac)));
         let hops = self.refresh_hops();
         own.and(hops)
     }
 
-    /// A list that cannot be read changes nothing: whatever was in the way is no reason to move a program.
-    fn look_for_vlans(&mut self, orders: &Orders) {
-        if self.at_xdp
-            && let Ok(carries) = self.netlink.carries_vlans(self.ifindex)
+    /// Keeps the previous value on error, so that a failed query does not move the program to another hook.
+    fn refresh_vlans(&mut self, shared: &Shared) {
+        if self.watch_vlans
+            && let Ok(has_vlans) = self.netlink.has_vlans(self.ifindex)
         {
-            orders.carries_vlans.store(carries, Ordering::Relaxed);
+            shared.has_vlans.store(has_vlans, Ordering::Relaxed);
         }
     }
 
@@ -133,8 +132,8 @@ impl Table {
             .peers
             .iter()
             .map(|&(_, addr)| match self.netlink.route(self.own, addr) {
-                // The stack sends what is to be protected, and the program what is not.
-                _ if self.policies.protect(self.own, addr) => None,
+                // Without a next hop, the peer gets unicasts through the stack, which applies IPsec.
+                _ if self.policies.covers(self.own, addr) => None,
                 Ok(route) if !route.local && route.ifindex == self.ifindex => Some(route.next_hop),
                 _ => None,
             })
@@ -149,7 +148,7 @@ impl Table {
         Ok(())
     }
 
-    fn learn(&self, n: Neighbour) {
+    fn update_neighbour(&self, n: Neighbour) {
         if n.ifindex != self.ifindex {
             return;
         }
@@ -162,71 +161,71 @@ impl Table {
 }
 
 impl Watcher {
-    /// Fills the words once and goes on from a thread. `own` is who sends, `peers` are (member index, address) of those whose next hops
-    /// are asked for, if anybody's ever are. `at_xdp`: VLANs on the interface matter.
+    /// Stores the current addresses and starts the thread. `own` is the source address. `peers` has member
+    /// indices and addresses, or is `None` if next hops are never needed.
     pub(crate) fn start(
         ifindex: u32,
         own: SocketAddr,
         peers: Option<Vec<(usize, SocketAddr)>>,
         sink: Arc<dyn NextHops>,
-        at_xdp: bool,
+        watch_vlans: bool,
     ) -> Result<Self> {
         let groups = if peers.is_none() { &GROUPS[..1] } else { &GROUPS[..] };
         let peers = peers.unwrap_or_default();
-        // Subscribe before the first look, so that no change falls between.
+        // Subscribe before reading the tables, so that no change is missed.
         let events = Netlink::subscribe(NETLINK_ROUTE, groups).map_err(Error::io("netlink subscription"))?;
         let netlink = Netlink::open().map_err(Error::io("netlink socket"))?;
         let policies = Policies::open().map_err(Error::io("reading the IPsec policies"))?;
-        let mut table = Table { netlink, policies, ifindex, own, peers, via: Vec::new(), sink, at_xdp };
+        let mut table = Table { netlink, policies, ifindex, own, peers, via: Vec::new(), sink, watch_vlans };
         table.refresh().map_err(Error::io("reading the link, route and neighbour tables"))?;
 
-        let orders = Arc::new(Orders::new(ifindex)?);
-        table.look_for_vlans(&orders);
-        let heard = Arc::clone(&orders);
+        let shared = Arc::new(Shared::new(ifindex)?);
+        table.refresh_vlans(&shared);
+        let thread_shared = Arc::clone(&shared);
         let thread = std::thread::Builder::new()
             .name("electrode-hops".into())
-            .spawn(move || follow(table, events, &heard))
+            .spawn(move || run(table, events, &thread_shared))
             .map_err(Error::io("starting the next-hop thread"))?;
-        Ok(Self { orders, thread: Some(thread) })
+        Ok(Self { shared, thread: Some(thread) })
     }
 
-    /// A peer has another address, or its first one, from now on.
+    /// Adds a peer or changes its address.
     pub(crate) fn move_peer(&self, peer: usize, to: SocketAddr) {
-        self.orders.moved.lock().unwrap_or_else(PoisonError::into_inner).push((peer, to));
-        self.orders.ring();
+        self.shared.moved.lock().unwrap_or_else(PoisonError::into_inner).push((peer, to));
+        self.shared.wake();
     }
 
-    /// Whether VLAN devices stand on the interface, where that was asked for.
-    pub(crate) fn carries_vlans(&self) -> bool {
-        self.orders.carries_vlans.load(Ordering::Relaxed)
+    /// Returns whether the interface is the parent of a VLAN device. Always false unless VLANs are watched.
+    pub(crate) fn has_vlans(&self) -> bool {
+        self.shared.has_vlans.load(Ordering::Relaxed)
     }
 
-    /// Another interface carries the endpoint from now on.
+    /// Switches to another interface.
     pub(crate) fn follow_interface(&self, ifindex: u32) {
-        self.orders.ifindex.store(ifindex, Ordering::Relaxed);
-        self.orders.ring();
+        self.shared.ifindex.store(ifindex, Ordering::Relaxed);
+        self.shared.wake();
     }
 }
 
-/// Pause before tables that could not be read are read again.
+/// The delay before retrying a failed refresh.
 const RETRY_MS: libc::c_int = 100;
 
-fn follow(mut table: Table, mut events: Netlink, orders: &Orders) {
+fn run(mut table: Table, mut events: Netlink, shared: &Shared) {
     let mut failed = false;
     loop {
-        let mut fds = [events.as_raw_fd(), orders.bell.as_raw_fd(), table.policies.as_raw_fd()]
+        let mut fds = [events.as_raw_fd(), shared.wakeup.as_raw_fd(), table.policies.as_raw_fd()]
             .map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 });
         // SAFETY: three initialised pollfds.
         let ready = unsafe { libc::poll(fds.as_mut_ptr(), 3, if failed { RETRY_MS } else { -1 }) };
-        if orders.stops.load(Ordering::Relaxed) {
+        if shared.stop.load(Ordering::Relaxed) {
             return;
         }
         if ready < 0 {
             continue;
         }
-        let told = fds[1].revents != 0;
-        let moved = if told { orders.take_moved() } else { Vec::new() };
-        table.ifindex = orders.ifindex.load(Ordering::Relaxed);
+        let woken = fds[1].revents != 0;
+        let moved = if woken { shared.take_moved() } else { Vec::new() };
+        table.ifindex = shared.ifindex.load(Ordering::Relaxed);
         for (peer, to) in &moved {
             match table.peers.iter_mut().find(|(known, _)| known == peer) {
                 Some((_, addr)) => *addr = *to,
@@ -236,14 +235,14 @@ fn follow(mut table: Table, mut events: Netlink, orders: &Orders) {
                 }
             }
         }
-        let protected = fds[2].revents != 0;
-        if protected {
-            table.policies.follow();
+        let policies_changed = fds[2].revents != 0;
+        if policies_changed {
+            table.policies.update();
         }
         let changed = fds[0].revents != 0
             && match events.changes() {
                 Ok(Some(changes)) => {
-                    changes.iter().filter_map(neighbour_of).for_each(|n| table.learn(n));
+                    changes.iter().filter_map(neighbour_of).for_each(|n| table.update_neighbour(n));
                     changes.iter().any(|m| {
                         use RouteNetlinkMessage::{DelNeighbour, NewNeighbour};
                         !matches!(m, NewNeighbour(_) | DelNeighbour(_))
@@ -251,18 +250,18 @@ fn follow(mut table: Table, mut events: Netlink, orders: &Orders) {
                 }
                 Ok(None) | Err(_) => true,
             };
-        if changed || protected || failed || told {
-            // Words that could not be read stay as they are, until it is tried again.
+        if changed || policies_changed || failed || woken {
+            // On failure, the old addresses remain until the retry.
             failed = table.refresh().is_err();
-            table.look_for_vlans(orders);
+            table.refresh_vlans(shared);
         }
     }
 }
 
 impl Drop for Watcher {
     fn drop(&mut self) {
-        self.orders.stops.store(true, Ordering::Relaxed);
-        self.orders.ring();
+        self.shared.stop.store(true, Ordering::Relaxed);
+        self.shared.wake();
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }

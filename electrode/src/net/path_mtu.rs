@@ -1,4 +1,4 @@
-//! How long a packet may be that reaches an address in one piece.
+//! Queries the kernel's path MTU.
 
 use std::io;
 use std::mem::size_of_val;
@@ -7,12 +7,11 @@ use std::os::fd::AsRawFd;
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-/// Asks the kernel for the MTU towards others: of the interface, of the route, and what routers on the way have reported. Nothing
-/// is sent.
+/// Looks up path MTUs without sending anything. They reflect the interface, the route and ICMP reports.
 pub(crate) struct PathMtu(Socket);
 
 impl PathMtu {
-    /// As seen from one of this host's addresses.
+    /// Uses the routes for the source address `own`.
     pub(crate) fn from(own: IpAddr) -> io::Result<Self> {
         let own = SocketAddr::new(own, 0);
         let socket = Socket::new(Domain::for_address(own), Type::DGRAM, Some(Protocol::UDP))?;
@@ -22,7 +21,7 @@ impl PathMtu {
 
     /// The MTU towards `to`.
     pub(crate) fn to(&self, to: SocketAddr) -> io::Result<usize> {
-        // Each time anew, for this is when the kernel looks for the way.
+        // Connect every time, because that is when the kernel looks up the route.
         self.0.connect(&to.into())?;
         let (level, option) = match to {
             SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_MTU),
@@ -44,10 +43,10 @@ mod tests {
     use std::net::{Ipv4Addr, Ipv6Addr};
 
     #[test]
-    fn loopback_holds_more_than_ethernet() {
+    fn loopback_mtu_exceeds_ethernet() {
         let v4 = PathMtu::from(Ipv4Addr::LOCALHOST.into()).unwrap();
         assert!(v4.to((Ipv4Addr::LOCALHOST, 9).into()).unwrap() > 1500);
-        assert!(v4.to((Ipv4Addr::new(127, 9, 9, 9), 9).into()).unwrap() > 1500, "asked again");
+        assert!(v4.to((Ipv4Addr::new(127, 9, 9, 9), 9).into()).unwrap() > 1500, "the socket can be reused");
         if let Ok(v6) = PathMtu::from(Ipv6Addr::LOCALHOST.into()) {
             assert!(v6.to((Ipv6Addr::LOCALHOST, 9).into()).unwrap() > 1500);
         }

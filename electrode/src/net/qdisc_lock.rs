@@ -1,47 +1,48 @@
-//! One at a time at an interface's clsact qdisc: whoever is about to put a filter on it, and whoever removes it because
-//! it is empty, which the kernel cannot be asked to do in one step. Without this a guard that cleans up after a process
-//! that was killed could take the filters of its successor along.
+//! A cross-process lock on an interface's clsact qdisc.
 //!
-//! The lock is an address of Unix sockets without a file: such names belong to a network namespace, one socket at a time
-//! has a name, and it is free when its process has died. Nothing here allocates: guards use it.
+//! The kernel cannot atomically remove a qdisc only if it is empty. Without the lock, the guard of a killed
+//! process could remove the qdisc just after a new process has attached filters to it.
+//!
+//! The lock is an abstract Unix socket address. Such an address is exclusive within a network namespace, and
+//! is released when its process dies. The guard uses this module, so it must not allocate.
 
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
-/// How long it is waited for: somebody without privileges could keep the name, and is not to stop anything for longer.
+/// The wait is bounded because any unprivileged process could hold the address.
 const TRIES: u32 = 1000;
-static BETWEEN_TRIES: libc::timespec = libc::timespec { tv_sec: 0, tv_nsec: 1_000_000 };
+static RETRY_DELAY: libc::timespec = libc::timespec { tv_sec: 0, tv_nsec: 1_000_000 };
 const NAME: &[u8] = b"electrode-clsact-";
 
 /// Held until it is dropped.
 pub(crate) struct QdiscLock {
-    _name: OwnedFd,
+    _socket: OwnedFd,
 }
 
 impl QdiscLock {
-    /// Waits until nobody else is at the qdisc of this interface, in this thread's namespace. None after a second: then
-    /// it must do without.
-    pub(crate) fn take(ifindex: u32) -> Option<Self> {
-        // SAFETY: numbers only.
+    /// Locks the qdisc of an interface in this thread's namespace. Returns `None` after a second, and the
+    /// caller proceeds without the lock.
+    pub(crate) fn acquire(ifindex: u32) -> Option<Self> {
+        // SAFETY: the call takes no pointers.
         let fd = unsafe { libc::socket(libc::AF_UNIX, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0) };
         if fd < 0 {
             return None;
         }
-        // SAFETY: a descriptor that was just made and that nobody else owns.
+        // SAFETY: the descriptor is new and has no other owner.
         let socket = unsafe { OwnedFd::from_raw_fd(fd) };
         let (address, bytes) = address(ifindex);
         for _ in 0..TRIES {
-            // SAFETY: an initialised address, and how much of it counts.
+            // SAFETY: `address` is initialised and at least `bytes` long.
             if unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), bytes) } == 0 {
-                return Some(Self { _name: socket });
+                return Some(Self { _socket: socket });
             }
-            // SAFETY: an initialised time; what is left of it is not asked for.
-            unsafe { libc::nanosleep(&raw const BETWEEN_TRIES, std::ptr::null_mut()) };
+            // SAFETY: the duration is initialised, and the second pointer may be null.
+            unsafe { libc::nanosleep(&raw const RETRY_DELAY, std::ptr::null_mut()) };
         }
         None
     }
 }
 
-/// A zero (no file), the name, the interface.
+/// Returns the abstract address: a zero byte, `NAME` and the interface index.
 fn address(ifindex: u32) -> (libc::sockaddr_un, libc::socklen_t) {
     // SAFETY: all-zero is a valid address.
     let mut address: libc::sockaddr_un = unsafe { std::mem::zeroed() };
@@ -59,21 +60,21 @@ fn address(ifindex: u32) -> (libc::sockaddr_un, libc::socklen_t) {
 mod tests {
     use super::*;
 
-    /// Numbers that no interface has.
+    /// An index that no real interface has.
     const IFINDEX: u32 = u32::MAX - 7;
 
     #[test]
-    fn one_at_a_time_an_interface() {
-        let held = QdiscLock::take(IFINDEX).unwrap();
-        assert!(QdiscLock::take(IFINDEX - 1).is_some(), "another interface");
-        let waiting = std::thread::spawn(|| QdiscLock::take(IFINDEX).is_some());
+    fn lock_is_per_interface() {
+        let held = QdiscLock::acquire(IFINDEX).unwrap();
+        assert!(QdiscLock::acquire(IFINDEX - 1).is_some(), "another interface");
+        let waiting = std::thread::spawn(|| QdiscLock::acquire(IFINDEX).is_some());
         drop(held);
         assert!(waiting.join().unwrap());
     }
 
     #[test]
-    fn whoever_keeps_it_stops_nobody_for_ever() {
-        let _held = QdiscLock::take(IFINDEX - 2).unwrap();
-        assert!(QdiscLock::take(IFINDEX - 2).is_none());
+    fn acquire_times_out() {
+        let _held = QdiscLock::acquire(IFINDEX - 2).unwrap();
+        assert!(QdiscLock::acquire(IFINDEX - 2).is_none());
     }
 }

@@ -1,9 +1,9 @@
-//! A socket address as system calls take it.
+//! Converts between `SocketAddr` and the C representation.
 
 use std::mem;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6};
 
-/// A socket address as system calls take it.
+/// A `sockaddr_in` or `sockaddr_in6`, with its length.
 #[derive(Copy, Clone)]
 pub(super) struct RawAddr {
     pub storage: libc::sockaddr_in6,
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_survive_the_way_there_and_back() {
+    fn addresses_round_trip() {
         for text in ["10.1.2.3:7100", "[fd76::1:2]:65535", "[fe80::1%7]:9"] {
             let addr: SocketAddr = text.parse().unwrap();
             assert_eq!(RawAddr::new(addr).get(), addr);

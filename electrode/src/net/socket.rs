@@ -3,11 +3,11 @@
 
 #[cfg_attr(portable, path = "socket/no_offload.rs")]
 pub mod control;
-mod courier;
+mod gso_backoff;
 mod inbox;
-mod joining;
-mod lane;
 mod outbox;
+mod tx_queue;
+mod tx_thread;
 
 use std::io;
 use std::mem;
@@ -17,22 +17,22 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-use self::courier::Courier;
 pub(crate) use self::inbox::{Received, Ring};
-use self::lane::Lane;
-pub(crate) use self::outbox::JOINED_BYTES_MAX;
-use self::outbox::Joins;
+pub(crate) use self::outbox::GSO_BYTES_MAX;
+use self::outbox::GsoGroup;
+use self::tx_queue::TxQueue;
+use self::tx_thread::TxThread;
 use crate::sys::PORTABLE;
 use crate::sys::socket::Buffer;
 
-/// Messages taken from the socket by one call: datagrams, or rows of them that came as one.
+/// The most messages per system call. A message is one datagram, or a GSO or GRO batch.
 pub const BATCH: usize = 64;
 /// Room for one datagram; larger ones are dropped and counted.
 const DATAGRAM_BYTES_MAX: usize = crate::abi::JUMBO_MTU;
-/// Asked of the kernel for each direction; it may grant less to the unprivileged.
+/// The buffer size requested for each direction. An unprivileged process may get less.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
-/// How datagrams cross into the kernel.
+/// Whether system calls are batched.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Default)]
 pub enum Calls {
     /// One system call for many datagrams.
@@ -61,19 +61,18 @@ pub struct SocketStats {
     pub oversized: u64,
 }
 
-/// A network that is not the kernel's, for simulation.
+/// A simulated network.
 pub trait Transport: Send {
-    /// A datagram leaves.
+    /// Sends a datagram.
     fn send(&mut self, to: SocketAddr, datagram: &[u8]);
 
-    /// Writes the next datagram that has arrived into `buffer`; its length and where it came from.
+    /// Copies the next pending datagram into `buffer`, and returns its length and source.
     fn receive(&mut self, buffer: &mut [u8]) -> Option<(usize, SocketAddr)>;
 }
 
-/// What stands behind a [`BatchSocket`].
 enum Io {
     Kernel(Socket),
-    #[cfg_attr(not(feature = "simulation"), expect(dead_code, reason = "nobody makes one"))]
+    #[cfg_attr(not(feature = "simulation"), expect(dead_code, reason = "only the simulator constructs it"))]
     Simulated(Box<dyn Transport>),
 }
 
@@ -81,13 +80,12 @@ enum Io {
 pub struct BatchSocket {
     io: Io,
     calls: Calls,
-    lane: Lane,
-    courier: Option<Courier>,
+    tx: TxQueue,
+    tx_thread: Option<TxThread>,
     ring: Ring,
 }
 
 impl BatchSocket {
-    /// Binds `addr`.
     pub fn bind(addr: SocketAddr, calls: Calls) -> io::Result<Self> {
         let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
         socket.set_nonblocking(true)?;
@@ -97,23 +95,23 @@ impl BatchSocket {
         socket.bind(&addr.into())?;
         Buffer::Receive.force(&socket, SOCKET_BUFFER_BYTES);
         Buffer::Send.force(&socket, SOCKET_BUFFER_BYTES);
-        Ok(Self::over(Io::Kernel(socket), calls))
+        Ok(Self::new(Io::Kernel(socket), calls))
     }
 
     /// A socket over a simulated network.
     #[cfg(feature = "simulation")]
     pub fn simulated(transport: Box<dyn Transport>) -> Self {
-        Self::over(Io::Simulated(transport), Calls::Batched)
+        Self::new(Io::Simulated(transport), Calls::Batched)
     }
 
-    fn over(io: Io, calls: Calls) -> Self {
-        Self { io, calls, lane: Lane::new(), courier: None, ring: Ring::new(false) }
+    fn new(io: Io, calls: Calls) -> Self {
+        Self { io, calls, tx: TxQueue::new(), tx_thread: None, ring: Ring::new(false) }
     }
 
-    /// The socket itself, for options.
+    /// Returns the underlying socket.
     ///
     /// # Panics
-    /// If there is none, because it is simulated.
+    /// Panics if the network is simulated.
     pub fn socket(&self) -> &Socket {
         match &self.io {
             Io::Kernel(socket) => socket,
@@ -121,7 +119,6 @@ impl BatchSocket {
         }
     }
 
-    /// The bound address.
     #[cfg(test)]
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.socket()
@@ -130,124 +127,125 @@ impl BatchSocket {
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "not an IP address"))
     }
 
-    /// What happened so far.
     pub fn stats(&self) -> SocketStats {
-        self.lane.stats
+        self.tx.stats
     }
 
-    /// Copies a datagram, in parts, into the arena; it leaves by [`BatchSocket::queue`].
+    /// Concatenates `parts` into a datagram in the send buffer, for [`BatchSocket::queue`].
     pub fn stage(&mut self, parts: &[&[u8]]) -> Range<usize> {
-        self.lane.outbox.stage(parts)
+        self.tx.outbox.stage(parts)
     }
 
-    /// Queues a staged datagram for `to`. The same one may go to many.
+    /// Queues a staged datagram for `to`. It may be queued for several destinations.
     pub fn queue(&mut self, staged: &Range<usize>, to: SocketAddr) {
-        self.lane.outbox.queue(staged, to, Joins::None);
+        self.tx.outbox.queue(staged, to, GsoGroup::None);
     }
 
-    /// The same for a datagram that may leave together with others of its kind to the same address: the stack takes
-    /// them as one and cuts them apart at the device (UDP_SEGMENT), or hands them over together on the same host.
-    pub fn queue_joining(&mut self, staged: &Range<usize>, to: SocketAddr) {
-        self.lane.outbox.queue(staged, to, Joins::Messages);
+    /// Like [`Self::queue`], but the datagram may form a GSO batch with its neighbours for the same destination.
+    pub fn queue_batchable(&mut self, staged: &Range<usize>, to: SocketAddr) {
+        self.tx.outbox.queue(staged, to, GsoGroup::Messages);
     }
 
-    /// Queues datagrams that were staged one after the other, all but the last of `each` bytes. They leave as one, and with no others.
-    pub(crate) fn queue_cut(&mut self, staged: &Range<usize>, each: usize, to: SocketAddr) {
-        for start in staged.clone().step_by(each) {
-            self.lane.outbox.queue(&(start..staged.end.min(start + each)), to, Joins::Train(staged.start));
+    /// Queues consecutively staged datagrams as a GSO batch of their own. All but the last have `segment_bytes` bytes.
+    pub(crate) fn queue_gso_batch(&mut self, staged: &Range<usize>, segment_bytes: usize, to: SocketAddr) {
+        for start in staged.clone().step_by(segment_bytes) {
+            self.tx.outbox.queue(
+                &(start..staged.end.min(start + segment_bytes)),
+                to,
+                GsoGroup::Batch(staged.start),
+            );
         }
     }
 
-    /// A staged datagram, for a change before it leaves.
     pub(crate) fn staged_mut(&mut self, staged: &Range<usize>) -> &mut [u8] {
-        self.lane.outbox.staged_mut(staged)
+        self.tx.outbox.staged_mut(staged)
     }
 
-    /// Every staged datagram once, however many it goes to, for a change before it leaves.
+    /// Visits each staged datagram once, however many destinations it has.
     pub(crate) fn each_staged(&mut self, mut f: impl FnMut(&mut [u8])) {
-        self.lane.outbox.each_staged(&mut f);
-        self.courier.iter_mut().for_each(|courier| courier.lane().outbox.each_staged(&mut f));
+        self.tx.outbox.each_staged(&mut f);
+        self.tx_thread.iter_mut().for_each(|tx_thread| tx_thread.queue().outbox.each_staged(&mut f));
     }
 
     /// Whether anything waits to be sent.
     pub fn has_queued(&self) -> bool {
-        !self.lane.outbox.is_empty()
+        !self.tx.outbox.is_empty()
     }
 
     /// Sends what is queued. A datagram that the kernel refuses is counted and skipped: it is lost like any
     /// other on a network. Only a broken socket is an error.
     pub fn flush(&mut self) -> io::Result<()> {
-        self.lane.refused.clear();
+        self.tx.refused.clear();
         match &mut self.io {
-            Io::Kernel(socket) => match &mut self.courier {
-                Some(courier) => courier.send_beside(socket, self.calls, &mut self.lane),
-                None => self.lane.send(socket.as_raw_fd(), self.calls),
+            Io::Kernel(socket) => match &mut self.tx_thread {
+                Some(tx_thread) => tx_thread.send_parallel(socket, self.calls, &mut self.tx),
+                None => self.tx.send(socket.as_raw_fd(), self.calls),
             },
             Io::Simulated(transport) => {
-                for (to, datagram) in self.lane.outbox.iter() {
+                for (to, datagram) in self.tx.outbox.iter() {
                     transport.send(to, datagram);
-                    self.lane.stats.sent += 1;
+                    self.tx.stats.sent += 1;
                 }
-                self.lane.outbox.clear();
+                self.tx.outbox.clear();
                 Ok(())
             }
         }
     }
 
-    /// From now on, or no longer, a second thread sends what [`Self::share`] gives it. Nothing may be queued.
-    pub(crate) fn set_courier(&mut self, on: bool) -> io::Result<()> {
+    /// Starts or stops the TX thread, which sends what [`Self::split`] assigns to it. The queue must be empty.
+    pub(crate) fn set_tx_thread(&mut self, enabled: bool) -> io::Result<()> {
         match &self.io {
-            Io::Kernel(_) if on && self.courier.is_some() => {}
-            Io::Kernel(socket) if on => self.courier = Some(Courier::start(socket.try_clone()?, self.calls)?),
-            _ => self.courier = None,
+            Io::Kernel(_) if enabled && self.tx_thread.is_some() => {}
+            Io::Kernel(socket) if enabled => {
+                self.tx_thread = Some(TxThread::start(socket.try_clone()?, self.calls)?)
+            }
+            _ => self.tx_thread = None,
         }
         Ok(())
     }
 
-    /// Whether there is such a thread, and at least so many packets are queued for these addresses.
-    pub(crate) fn may_share(&self, packets: usize, counts: impl Fn(SocketAddr) -> bool) -> bool {
-        self.courier.is_some() && self.lane.outbox.packets().filter(|to| counts(*to)).count() >= packets
+    /// Returns whether there is a TX thread, and at least `packets` packets are queued for the selected addresses.
+    pub(crate) fn can_split(&self, packets: usize, selects: impl Fn(SocketAddr) -> bool) -> bool {
+        self.tx_thread.is_some() && self.tx.outbox.packets().filter(|to| selects(*to)).count() >= packets
     }
 
-    /// Leaves a part of what is queued to that thread. `part` is given the address of each datagram, the datagram and a copy of it, may
-    /// change both, and says which of them leave.
-    pub(crate) fn share(&mut self, part: impl FnMut(SocketAddr, &mut [u8], &mut [u8]) -> [bool; 2]) {
-        if let Some(courier) = &mut self.courier {
-            self.lane.outbox.share(&mut courier.lane().outbox, part);
+    /// Splits the queue with the TX thread. The callback gets each datagram's destination, the datagram and
+    /// the TX thread's copy. It may modify both, and returns which of the two to send.
+    pub(crate) fn split(&mut self, assign: impl FnMut(SocketAddr, &mut [u8], &mut [u8]) -> [bool; 2]) {
+        if let Some(tx_thread) = &mut self.tx_thread {
+            self.tx.outbox.split(&mut tx_thread.queue().outbox, assign);
         }
     }
 
-    /// To whom the last flush could send nothing, because the host will not, and the error.
+    /// Returns the destinations that the host refused to send to in the last flush, each with its `errno`.
     pub(crate) fn refused(&self) -> &[(SocketAddr, i32)] {
-        &self.lane.refused
+        &self.tx.refused
     }
 
-    /// Has what arrives together, because it left as one or a device joined it, handed over together (UDP_GRO): one
-    /// message of many datagrams. A socket of single calls goes on as before.
-    pub fn take_joined(&mut self) {
+    /// Enables UDP_GRO, so that one message can hold many datagrams. Does nothing with [`Calls::Single`].
+    pub fn enable_gro(&mut self) {
         if let (Io::Kernel(socket), Calls::Batched) = (&self.io, self.calls)
-            && control::take_joined(socket.as_raw_fd(), true)
+            && control::set_gro(socket.as_raw_fd(), true)
         {
             self.ring = Ring::new(true);
         }
     }
 
-    /// Has it handed over one by one again. What is joined already comes as one, and is lost, for no header says that it
-    /// is so long.
-    pub fn take_single(&mut self) {
+    /// Disables UDP_GRO. A batch that is already queued arrives as one datagram, and is dropped because its
+    /// length does not match its header.
+    pub fn disable_gro(&mut self) {
         if let Io::Kernel(socket) = &self.io {
-            control::take_joined(socket.as_raw_fd(), false);
+            control::set_gro(socket.as_raw_fd(), false);
         }
     }
 
-    /// Takes up to [`BATCH`] messages that have arrived, without waiting, into the ring: datagrams, or several of them that
-    /// came as one.
+    /// Receives up to [`BATCH`] messages into the ring, without blocking.
     pub(crate) fn receive(&mut self) -> io::Result<Received> {
-        let got = self.receive_messages();
-        self.lane.stats.syscalls += 1;
-        match got {
+        let result = self.receive_messages();
+        self.tx.stats.syscalls += 1;
+        match result {
             Ok(received) => {
-                self.lane.stats.received += received.datagrams as u64;
+                self.tx.stats.received += received.datagrams as u64;
                 Ok(received)
             }
             Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
@@ -269,7 +267,7 @@ impl BatchSocket {
     fn receive_messages(&mut self) -> io::Result<Received> {
         let messages = match &mut self.io {
             Io::Simulated(transport) => {
-                self.ring.take(&mut **transport, BATCH);
+                self.ring.receive_simulated(&mut **transport, BATCH);
                 self.ring.len()
             }
             Io::Kernel(socket) => {
@@ -280,9 +278,9 @@ impl BatchSocket {
                 };
                 if PORTABLE && self.calls == Calls::Batched {
                     // The emulation makes a call per message, and one that finds the socket empty.
-                    self.lane.stats.syscalls += messages.min(BATCH - 1) as u64;
+                    self.tx.stats.syscalls += messages.min(BATCH - 1) as u64;
                 }
-                self.lane.stats.oversized += oversized;
+                self.tx.stats.oversized += oversized;
                 messages
             }
         };
@@ -295,7 +293,7 @@ impl BatchSocket {
         self.ring.datagram(i)
     }
 
-    /// Takes what was received out; [`BatchSocket::put_ring`] brings it back before the next receive.
+    /// Takes the received datagrams out of the socket. Call [`BatchSocket::put_ring`] before the next receive.
     pub(crate) fn take_ring(&mut self) -> Ring {
         mem::take(&mut self.ring)
     }

@@ -1,4 +1,4 @@
-//! Routes and neighbours, as the kernel's own tables have them.
+//! Queries the kernel's route and neighbour tables.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -22,9 +22,9 @@ const RTA_DPORT: u16 = 29;
 pub(crate) struct Route {
     /// The address is one of this host's own.
     pub local: bool,
-    /// Interface that it leaves by.
+    /// The outgoing interface.
     pub ifindex: u32,
-    /// Whose link-layer address is needed.
+    /// The gateway, or the destination itself if it is on-link.
     pub next_hop: IpAddr,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct Neighbour {
 }
 
 impl Netlink {
-    /// The kernel's own lookup for a UDP datagram: routing rules may go by who sends it, and by its ports.
+    /// Looks up the route of a UDP datagram. Routing rules may depend on its source and ports.
     pub(crate) fn route(&mut self, from: SocketAddr, to: SocketAddr) -> io::Result<Route> {
         let mut message = RouteMessage::default();
         let (family, bits) = match to {
@@ -47,13 +47,13 @@ impl Netlink {
         message.header.address_family = family;
         message.header.destination_prefix_length = bits;
         message.header.source_prefix_length = bits;
-        let of_udp = |kind, bytes: &[u8]| RouteAttribute::Other(DefaultNla::new(kind, bytes.to_vec()));
+        let raw_attribute = |kind, bytes: &[u8]| RouteAttribute::Other(DefaultNla::new(kind, bytes.to_vec()));
         message.attributes = vec![
             RouteAttribute::Destination(RouteAddress::from(to.ip())),
             RouteAttribute::Source(RouteAddress::from(from.ip())),
-            of_udp(RTA_IP_PROTO, &[libc::IPPROTO_UDP as u8]),
-            of_udp(RTA_SPORT, &from.port().to_be_bytes()),
-            of_udp(RTA_DPORT, &to.port().to_be_bytes()),
+            raw_attribute(RTA_IP_PROTO, &[libc::IPPROTO_UDP as u8]),
+            raw_attribute(RTA_SPORT, &from.port().to_be_bytes()),
+            raw_attribute(RTA_DPORT, &to.port().to_be_bytes()),
         ];
         let response = self.request(RouteNetlinkMessage::GetRoute(message), 0)?.pop();
         let Some(RouteNetlinkMessage::NewRoute(route)) = response else {
@@ -74,16 +74,16 @@ impl Netlink {
         Ok(Route { local, ifindex, next_hop })
     }
 
-    /// Hardware address of an interface; `None` if it has none of Ethernet's kind, or is gone. Nothing is asked of
-    /// other interfaces, so none of them can be in the way.
-    pub(crate) fn hardware_address(&mut self, ifindex: u32) -> io::Result<Option<[u8; 6]>> {
-        let mut question = LinkMessage::default();
-        question.header.index = ifindex;
-        let answers = match self.request(RouteNetlinkMessage::GetLink(question), 0) {
+    /// Returns an interface's MAC address, or `None` if it has none or was deleted. This avoids a dump, which
+    /// changes to other interfaces could interrupt.
+    pub(crate) fn mac_address(&mut self, ifindex: u32) -> io::Result<Option<[u8; 6]>> {
+        let mut request = LinkMessage::default();
+        request.header.index = ifindex;
+        let responses = match self.request(RouteNetlinkMessage::GetLink(request), 0) {
             Err(e) if e.raw_os_error() == Some(libc::ENODEV) => return Ok(None),
-            answers => answers?,
+            responses => responses?,
         };
-        let [RouteNetlinkMessage::NewLink(link)] = &answers[..] else { return Ok(None) };
+        let [RouteNetlinkMessage::NewLink(link)] = &responses[..] else { return Ok(None) };
         Ok(link.attributes.iter().find_map(|attribute| match attribute {
             LinkAttribute::Address(bytes) => bytes.as_slice().try_into().ok(),
             _ => None,
@@ -92,15 +92,15 @@ impl Netlink {
 
     /// The whole neighbour table.
     pub(crate) fn neighbours(&mut self) -> io::Result<Vec<Neighbour>> {
-        let answers =
+        let responses =
             self.request(RouteNetlinkMessage::GetNeighbour(NeighbourMessage::default()), NLM_F_DUMP)?;
-        Ok(answers.iter().filter_map(neighbour_of).collect())
+        Ok(responses.iter().filter_map(neighbour_of).collect())
     }
 }
 
-/// What a neighbour message says about a usable link-layer address.
+/// Parses a neighbour message.
 pub(crate) fn neighbour_of(message: &RouteNetlinkMessage) -> Option<Neighbour> {
-    let (entry, gone) = match message {
+    let (entry, deleted) = match message {
         RouteNetlinkMessage::NewNeighbour(entry) => (entry, false),
         RouteNetlinkMessage::DelNeighbour(entry) => (entry, true),
         _ => return None,
@@ -124,11 +124,11 @@ pub(crate) fn neighbour_of(message: &RouteNetlinkMessage) -> Option<Neighbour> {
             _ => {}
         }
     }
-    let mac = mac.filter(|_| usable && !gone);
+    let mac = mac.filter(|_| usable && !deleted);
     addr.map(|addr| Neighbour { ifindex: entry.header.ifindex, addr, mac })
 }
 
-/// Whether packets from one address to another stay on this host: they go over `lo` and meet no hook elsewhere.
+/// Returns whether packets between these addresses use `lo`, and so bypass the hooks.
 pub(crate) fn is_local(from: SocketAddr, to: SocketAddr) -> bool {
     to.ip().is_loopback() || Netlink::open().and_then(|mut n| n.route(from, to)).is_ok_and(|r| r.local)
 }

@@ -1,5 +1,4 @@
-//! Whether a driver has native XDP: the generic netlink family `netdev` (Linux 6.3 and later) tells, without
-//! attaching anything.
+//! Detects native XDP support without attaching a program, through the generic netlink family `netdev` (Linux 6.3).
 
 use std::io;
 
@@ -13,7 +12,7 @@ const CTRL_ATTR_FAMILY_NAME: u16 = 2;
 const NETDEV_CMD_DEV_GET: u8 = 1;
 const NETDEV_A_DEV_IFINDEX: u16 = 1;
 const NETDEV_A_DEV_XDP_FEATURES: u16 = 3;
-/// The driver can pass, drop and turn round (NETDEV_XDP_ACT_BASIC).
+/// NETDEV_XDP_ACT_BASIC: the driver supports XDP_PASS, XDP_DROP and XDP_TX.
 const ACT_BASIC: u64 = 1;
 
 const NLM_F_REQUEST: u16 = 1;
@@ -21,20 +20,20 @@ const NLMSG_ERROR: u16 = 2;
 /// struct nlmsghdr and struct genlmsghdr.
 const HEADERS_BYTES: usize = 16 + 4;
 
-/// `None`: this kernel does not tell.
+/// Returns whether the driver supports native XDP, or `None` if the kernel does not report it.
 pub(crate) fn native_xdp(ifindex: u32) -> Option<bool> {
     let features = || -> io::Result<Option<u64>> {
         let mut socket = Socket::new(NETLINK_GENERIC)?;
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
-        let answer =
-            ask(&socket, &request(GENL_ID_CTRL, CTRL_CMD_GETFAMILY, CTRL_ATTR_FAMILY_NAME, b"netdev\0"))?;
-        let Some(family) = number(&answer, CTRL_ATTR_FAMILY_ID) else { return Ok(None) };
-        let answer = ask(
+        let response =
+            call(&socket, &request(GENL_ID_CTRL, CTRL_CMD_GETFAMILY, CTRL_ATTR_FAMILY_NAME, b"netdev\0"))?;
+        let Some(family) = number(&response, CTRL_ATTR_FAMILY_ID) else { return Ok(None) };
+        let response = call(
             &socket,
             &request(family as u16, NETDEV_CMD_DEV_GET, NETDEV_A_DEV_IFINDEX, &ifindex.to_ne_bytes()),
         )?;
-        Ok(number(&answer, NETDEV_A_DEV_XDP_FEATURES))
+        Ok(number(&response, NETDEV_A_DEV_XDP_FEATURES))
     };
     features().ok().flatten().map(|features| features & ACT_BASIC != 0)
 }
@@ -56,15 +55,15 @@ fn request(family: u16, command: u8, attribute: u16, value: &[u8]) -> Vec<u8> {
     packet
 }
 
-/// The attributes of the answer.
-fn ask(socket: &Socket, request: &[u8]) -> io::Result<Vec<u8>> {
+/// Sends a request and returns the attributes of the response.
+fn call(socket: &Socket, request: &[u8]) -> io::Result<Vec<u8>> {
     socket.send(request, 0)?;
-    let (answer, _) = socket.recv_from_full()?;
-    let kind = answer.get(4..6).map(|b| u16::from_ne_bytes([b[0], b[1]]));
-    if kind.is_none() || kind == Some(NLMSG_ERROR) || answer.len() < HEADERS_BYTES {
+    let (response, _) = socket.recv_from_full()?;
+    let kind = response.get(4..6).map(|b| u16::from_ne_bytes([b[0], b[1]]));
+    if kind.is_none() || kind == Some(NLMSG_ERROR) || response.len() < HEADERS_BYTES {
         return Err(io::ErrorKind::Unsupported.into());
     }
-    Ok(answer[HEADERS_BYTES..].to_vec())
+    Ok(response[HEADERS_BYTES..].to_vec())
 }
 
 /// Value of an integer attribute of two to eight bytes.
@@ -86,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_padded_and_states_its_length() {
+    fn request_is_padded() {
         let packet = request(GENL_ID_CTRL, CTRL_CMD_GETFAMILY, CTRL_ATTR_FAMILY_NAME, b"netdev\0");
         assert_eq!(packet.len(), 32);
         assert_eq!(packet[..4], 32u32.to_ne_bytes());
@@ -106,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interface_that_does_not_exist_has_no_answer() {
+    fn missing_interface_has_no_features() {
         assert_eq!(native_xdp(u32::MAX >> 1), None);
     }
 }

@@ -1,5 +1,7 @@
-//! Dropping capabilities on every thread: each has sets of its own, and only the thread itself can change them. So
-//! each is sent a signal whose handler does, and /proc tells who still holds something.
+//! Drops capabilities on all threads.
+//!
+//! A thread can change only its own capabilities, so each is sent a signal whose handler drops them. Scans of
+//! /proc find the threads that remain privileged.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,26 +14,26 @@ use std::time::{Duration, Instant};
 use super::{failed, limit_to};
 use crate::error::{Error, Result};
 
-/// How often /proc is asked.
-const GLANCE: Duration = Duration::from_micros(200);
-/// Looks in a row that find nobody new and nobody with privileges, before it is believed.
-const LOOKS: u32 = 3;
+const SCAN_INTERVAL: Duration = Duration::from_micros(200);
+/// Success needs this many consecutive scans without a new or privileged thread.
+const CLEAN_SCANS: u32 = 3;
 /// How long a thread may sit in a system call that no signal interrupts, or block signals, which every thread does
 /// for a moment while it starts.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Looks that it may take as well: time says little on a machine where everybody waits for a processor.
-const PATIENT_LOOKS: u32 = 1000;
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout also requires this many scans, because elapsed time means little on an overloaded machine.
+const TIMEOUT_SCANS: u32 = 1000;
 
-/// Signals are the process's: one call at a time.
-static ALONE: Mutex<()> = Mutex::new(());
-/// What the kernel told a handler that failed, 0 if none has.
-static REFUSED: AtomicI32 = AtomicI32::new(0);
+/// Serialises calls, because signal handlers are process-wide.
+static LOCK: Mutex<()> = Mutex::new(());
+/// The `errno` of a handler that failed, or 0.
+static HANDLER_ERRNO: AtomicI32 = AtomicI32::new(0);
 
 extern "C" fn on_signal(_: libc::c_int) {
-    // SAFETY: always a valid pointer to this thread's own number; whoever was interrupted may be about to read it.
+    // The interrupted code may be about to read `errno`.
+    // SAFETY: the pointer to this thread's `errno` is always valid.
     let errno = unsafe { *libc::__errno_location() };
-    if let Err(refused) = limit_to(0) {
-        REFUSED.store(refused, Ordering::Relaxed);
+    if let Err(error) = limit_to(0) {
+        HANDLER_ERRNO.store(error, Ordering::Relaxed);
     }
     // SAFETY: as above.
     unsafe { *libc::__errno_location() = errno };
@@ -40,27 +42,27 @@ extern "C" fn on_signal(_: libc::c_int) {
 /// A thread as /proc shows it.
 struct Thread {
     id: i32,
-    /// It holds a capability, or what it executes could gain one.
+    /// Whether the thread has a capability or could gain one through `exec`.
     privileged: bool,
     blocks_signal: bool,
     name: String,
 }
 
 pub(super) fn drop_all() -> Result<()> {
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    REFUSED.store(0, Ordering::Relaxed);
-    // Threads that this one starts are without from now on.
+    let _lock = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    HANDLER_ERRNO.store(0, Ordering::Relaxed);
+    // Threads spawned by this one inherit the empty sets from now on.
     limit_to(0).map_err(|errno| failed("drop all capabilities", errno))?;
     let signal = libc::SIGRTMAX();
-    let before = handle(signal, on_signal as *const () as libc::sighandler_t)?;
-    // On failure the handler stays: a signal that is still under way would end the process otherwise.
+    let before = install_handler(signal, on_signal as *const () as libc::sighandler_t)?;
+    // On failure the handler stays installed, because a pending signal would otherwise kill the process.
     broadcast(signal)?;
-    // SAFETY: what the kernel gave a moment ago.
+    // SAFETY: `before` was filled in by `sigaction`.
     unsafe { libc::sigaction(signal, &raw const before, std::ptr::null_mut()) };
     Ok(())
 }
 
-fn handle(signal: libc::c_int, handler: libc::sighandler_t) -> Result<libc::sigaction> {
+fn install_handler(signal: libc::c_int, handler: libc::sighandler_t) -> Result<libc::sigaction> {
     // SAFETY: all-zero is a valid sigaction, filled in before use; the handler is async-signal-safe.
     let (before, result) = unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
@@ -78,22 +80,22 @@ fn handle(signal: libc::c_int, handler: libc::sighandler_t) -> Result<libc::siga
 }
 
 fn broadcast(signal: libc::c_int) -> Result<()> {
-    let (since, mut asked) = (Instant::now(), BTreeSet::new());
-    // Threads that a look found without privileges. One look is not enough: the list leaves out threads while others
-    // end, and one that starts may be the child of a thread that was told only after. Whoever has none can give none.
-    let (mut clean, mut looks, mut looks_in_all) = (BTreeSet::new(), 0, 0);
+    let (started, mut signalled) = (Instant::now(), BTreeSet::new());
+    // One scan is not enough: the listing can skip threads while others exit, and a thread may spawn a child
+    // just before it is signalled. The threads in `clean` are unprivileged, and so are their future children.
+    let (mut clean, mut clean_scans, mut scans) = (BTreeSet::new(), 0, 0);
     loop {
         let (threads, complete) = threads(signal)?;
-        looks_in_all += 1;
-        let patient = since.elapsed() < PATIENCE || looks_in_all < PATIENT_LOOKS;
-        let (privileged, bare): (Vec<_>, Vec<_>) = threads.into_iter().partition(|t| t.privileged);
-        let settled = complete && privileged.is_empty() && bare.iter().all(|t| clean.contains(&t.id));
-        looks = if settled { looks + 1 } else { 0 };
-        if looks == LOOKS {
+        scans += 1;
+        let in_time = started.elapsed() < TIMEOUT || scans < TIMEOUT_SCANS;
+        let (privileged, unprivileged): (Vec<_>, Vec<_>) = threads.into_iter().partition(|t| t.privileged);
+        let settled = complete && privileged.is_empty() && unprivileged.iter().all(|t| clean.contains(&t.id));
+        clean_scans = if settled { clean_scans + 1 } else { 0 };
+        if clean_scans == CLEAN_SCANS {
             return Ok(());
         }
-        clean.extend(bare.iter().map(|t| t.id));
-        if privileged.is_empty() && !patient {
+        clean.extend(unprivileged.iter().map(|t| t.id));
+        if privileged.is_empty() && !in_time {
             return Err(Error::Kernel {
                 what: "drop all capabilities".into(),
                 reason: "threads start and exit faster than they can be inspected".into(),
@@ -106,27 +108,28 @@ fn broadcast(signal: libc::c_int) -> Result<()> {
                 reason: format!("thread {} ({}) {reason}", thread.id, thread.name),
                 hint: "drop capabilities before starting such threads".into(),
             };
-            if !patient {
+            if !in_time {
                 let blocked = "blocks SIGRTMAX, the signal that tells it to drop its capabilities";
                 return Err(stuck(if thread.blocks_signal { blocked } else { "does not respond" }));
             }
-            if asked.insert(thread.id) {
-                // SAFETY: numbers only. A thread that has ended meanwhile needs no telling.
+            if signalled.insert(thread.id) {
+                // An error means that the thread has exited.
+                // SAFETY: the call takes no pointers.
                 unsafe { libc::syscall(libc::SYS_tgkill, libc::getpid(), thread.id, signal) };
             }
         }
-        match REFUSED.load(Ordering::Relaxed) {
-            0 => std::thread::sleep(GLANCE),
+        match HANDLER_ERRNO.load(Ordering::Relaxed) {
+            0 => std::thread::sleep(SCAN_INTERVAL),
             errno => return Err(failed("drop all capabilities", errno)),
         }
     }
 }
 
-/// The threads of this process that can still run, and whether these are all.
+/// Returns this process's live threads, and whether the list is complete.
 ///
-/// The list breaks off at a thread that ends while it is read. It says so in no way if that thread had lost its number but
-/// not its place: one that stays like this for a while, because its processor was taken from the virtual machine, hides all
-/// that came after it. So the kernel's own count has to agree, and none of those listed may have ended since.
+/// The directory listing silently stops at an exiting thread that has released its ID but is still in the
+/// kernel's list. If its vCPU is preempted in that state, it hides all later threads for a while. The list
+/// therefore counts as complete only if it matches the kernel's thread count and no listed thread has exited.
 fn threads(signal: libc::c_int) -> Result<(Vec<Thread>, bool)> {
     let read = || -> io::Result<(Vec<Thread>, bool)> {
         let (mut threads, mut listed, mut vanished) = (Vec::new(), 0, false);
@@ -135,7 +138,7 @@ fn threads(signal: libc::c_int) -> Result<(Vec<Thread>, bool)> {
             let Some(id) = path.file_name().and_then(|n| n.to_str()?.parse().ok()) else { continue };
             listed += 1;
             let Ok(status) = fs::read_to_string(path.join("status")) else {
-                // It has ended since it was listed.
+                // The thread has exited since it was listed.
                 vanished = true;
                 continue;
             };
@@ -143,18 +146,17 @@ fn threads(signal: libc::c_int) -> Result<(Vec<Thread>, bool)> {
                 Some(thread) => threads.push(thread),
                 // The main thread may have ended before the others and stays listed.
                 None if id == std::process::id() as i32 => {}
-                // Another one is about to vanish; what it started may have come after the list.
+                // An exiting thread may have spawned a child that the listing missed.
                 None => vanished = true,
             }
         }
-        let counted = count(&fs::read_to_string("/proc/self/status")?);
+        let counted = thread_count(&fs::read_to_string("/proc/self/status")?);
         Ok((threads, !vanished && counted == Some(listed)))
     };
     read().map_err(Error::io("reading /proc/self/task, to find all threads"))
 }
 
-/// How many threads a process has, by its status.
-fn count(status: &str) -> Option<u64> {
+fn thread_count(status: &str) -> Option<u64> {
     field(status, "Threads").and_then(|number| number.parse().ok())
 }
 
@@ -162,7 +164,7 @@ fn field<'s>(status: &'s str, name: &str) -> Option<&'s str> {
     status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
 }
 
-/// What its status says of a thread; nothing if it has ended.
+/// Parses a thread's status file. Returns `None` if the thread has exited.
 fn parse(id: i32, status: &str, signal: libc::c_int) -> Option<Thread> {
     let field = |name| field(status, name);
     let set = |name| field(name).and_then(|hex| u64::from_str_radix(hex, 16).ok());
@@ -188,25 +190,25 @@ mod tests {
         CapAmb:\t0000000000000000\nNoNewPrivs:\t1\n";
 
     #[test]
-    fn a_thread_that_keeps_anything_is_seen() {
+    fn any_capability_counts_as_privileged() {
         assert!(!parse(1, CLEAN, 64).unwrap().privileged);
         for name in ["CapInh", "CapPrm", "CapEff", "CapAmb"] {
             let kept = CLEAN.replace(&format!("{name}:\t0000"), &format!("{name}:\t0001"));
             assert!(parse(1, &kept, 64).unwrap().privileged, "{name}");
         }
         assert!(parse(1, &CLEAN.replace("NoNewPrivs:\t1", "NoNewPrivs:\t0"), 64).unwrap().privileged);
-        assert!(parse(1, "", 64).unwrap().privileged, "what cannot be read is not believed to be nothing");
+        assert!(parse(1, "", 64).unwrap().privileged, "an unreadable status counts as privileged");
         assert!(parse(1, &CLEAN.replace("S (sleeping)", "Z (zombie)"), 64).is_none());
     }
 
     #[test]
-    fn the_kernel_counts_too() {
-        assert_eq!(count("Name:\tThreads: 9\nThreads:\t102\n"), Some(102));
-        assert_eq!(count("Name:\tx\n"), None, "then no look is complete");
+    fn thread_count_is_parsed() {
+        assert_eq!(thread_count("Name:\tThreads: 9\nThreads:\t102\n"), Some(102));
+        assert_eq!(thread_count("Name:\tx\n"), None);
     }
 
     #[test]
-    fn a_blocked_signal_is_seen() {
+    fn blocked_signal_is_detected() {
         assert!(!parse(1, CLEAN, 64).unwrap().blocks_signal);
         let blocked = CLEAN.replace("SigBlk:\t0", "SigBlk:\t8");
         assert!(parse(1, &blocked, 64).unwrap().blocks_signal);

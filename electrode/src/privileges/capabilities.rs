@@ -7,25 +7,25 @@ use serde::Serialize;
 
 use crate::privileges::{Capability, NEEDED, SYS_ADMIN};
 
-/// What this thread may do. Capabilities of a user namespace look the same and do not count for programs:
-/// that is what the trial load is for.
+/// The calling thread's capabilities. Those held in a user namespace look the same but do not permit loading
+/// programs, which only a trial load reveals.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Capabilities {
-    /// Names of those that matter and are held.
+    /// The names of the relevant capabilities that are held.
     pub held: Vec<&'static str>,
-    /// Those that opening an endpoint with kernel programs needs, what for, and whether they are held.
+    /// The capabilities that the eBPF backend needs.
     pub needed: Vec<Need>,
-    /// Names of those that are needed and not held; CAP_SYS_ADMIN stands in for all but CAP_NET_ADMIN.
+    /// The names of the needed capabilities that are not held. CAP_SYS_ADMIN substitutes for all but CAP_NET_ADMIN.
     pub missing: Vec<&'static str>,
 }
 
 /// A capability that is needed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Need {
-    /// Which, and what for.
+    /// The capability and its purpose.
     #[serde(flatten)]
     pub capability: Capability,
-    /// This thread has it.
+    /// Whether this thread has it.
     pub held: bool,
 }
 
@@ -67,14 +67,14 @@ mod tests {
     use crate::privileges::{BPF, NET_ADMIN, PERFMON};
 
     #[test]
-    fn the_line_of_proc_is_read() {
+    fn cap_eff_is_parsed() {
         assert_eq!(effective("Name:\tx\nCapEff:\t000001ffffffffff\n"), Some(0x1ff_ffff_ffff));
         assert_eq!(effective("CapPrm:\t0000000000000001\n"), None);
         assert_eq!(effective("CapEff:\tzz\n"), None);
     }
 
     #[test]
-    fn root_lacks_nothing_and_nobody_lacks_all() {
+    fn full_and_empty_sets() {
         assert!(Capabilities::of(u64::MAX).missing.is_empty());
         let none = Capabilities::of(0);
         assert!(none.held.is_empty());
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn sys_admin_stands_in_for_what_was_split_off_it() {
+    fn sys_admin_substitutes_for_bpf_and_perfmon() {
         let old = Capabilities::of(1 << SYS_ADMIN | NET_ADMIN.bit());
         assert!(old.missing.is_empty(), "{old:?}");
         let new = Capabilities::of(BPF.bit() | PERFMON.bit() | NET_ADMIN.bit());

@@ -1,9 +1,9 @@
-//! Privileges: which capabilities the fast path needs, for what, and how to be without them as soon as it runs.
+//! The capabilities that the fast path needs, and functions to drop them.
 //!
-//! Opening an endpoint loads and attaches programs, which takes the capabilities in [`NEEDED`]. What comes after
-//! goes through descriptors and mapped maps, or through the guard of a clsact filter, and takes none: the gate,
-//! rounds, counters, waiting, closing. So a process may call [`drop_all`] once its endpoints are open; from then on
-//! whoever takes it over can attach nothing, anywhere. macOS has no capabilities, so these functions do nothing there.
+//! Opening an endpoint loads and attaches programs, which needs the capabilities in [`NEEDED`]. Using and
+//! closing it need none, because they go through descriptors, mapped memory or the guard process. Call
+//! [`drop_all`] once all endpoints are open, so that a compromised process cannot attach programs. On macOS,
+//! these functions do nothing.
 //!
 //! ```no_run
 //! # fn main() -> electrode::Result<()> {
@@ -31,24 +31,24 @@ use crate::error::Result;
 /// A capability that opening an endpoint needs.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Capability {
-    /// As `capabilities(7)` calls it.
+    /// The name in `capabilities(7)`.
     pub name: &'static str,
-    /// Its number.
+    /// The capability's number.
     pub number: u32,
     /// What it is needed for.
     pub purpose: &'static str,
-    /// Whether CAP_SYS_ADMIN, from which it was split off in Linux 5.8, does as well.
+    /// Whether CAP_SYS_ADMIN, from which it was split in Linux 5.8, can substitute for it.
     pub in_sys_admin: bool,
 }
 
 impl Capability {
-    /// Its bit in a set.
+    /// Returns the capability's bit in a capability set.
     pub const fn bit(self) -> u64 {
         1 << self.number
     }
 }
 
-/// Loading programs, making maps.
+/// CAP_BPF, for loading programs and creating maps.
 pub const BPF: Capability = Capability {
     name: "CAP_BPF",
     number: 39,
@@ -56,7 +56,7 @@ pub const BPF: Capability = Capability {
     in_sys_admin: true,
 };
 
-/// Attaching programs.
+/// CAP_NET_ADMIN, for attaching programs.
 pub const NET_ADMIN: Capability = Capability {
     name: "CAP_NET_ADMIN",
     number: 12,
@@ -65,7 +65,7 @@ pub const NET_ADMIN: Capability = Capability {
     in_sys_admin: false,
 };
 
-/// Having them verified without guards against speculation.
+/// CAP_PERFMON, which lifts the verifier's Spectre restrictions.
 pub const PERFMON: Capability = Capability {
     name: "CAP_PERFMON",
     number: 38,
@@ -73,11 +73,10 @@ pub const PERFMON: Capability = Capability {
     in_sys_admin: true,
 };
 
-/// What opening an endpoint with kernel programs needs; an open endpoint needs none of it.
+/// The capabilities needed to open an endpoint with the eBPF backend.
 pub const NEEDED: [Capability; 3] = [BPF, NET_ADMIN, PERFMON];
 
-/// CAP_SYS_ADMIN: stands in for what was split off it. `elecctl status` and `detach` need it to find programs by
-/// their numbers.
+/// CAP_SYS_ADMIN. `elecctl status` and `detach` need it to open programs by ID.
 #[cfg(target_os = "linux")]
 pub(crate) const SYS_ADMIN: u32 = 21;
 
@@ -86,16 +85,16 @@ pub(crate) const SYS_ADMIN: u32 = 21;
 fn needed_of(held: u64) -> u64 {
     let needed = NEEDED.iter().fold(0, |set, c| set | c.bit());
     let split_off = NEEDED.iter().filter(|c| c.in_sys_admin).fold(0, |set, c| set | c.bit());
-    // Where one that was split off is not held, the old one does its work.
-    let old = if held & split_off == split_off { 0 } else { 1 << SYS_ADMIN };
-    held & (needed | old)
+    // CAP_SYS_ADMIN substitutes for a missing CAP_BPF or CAP_PERFMON.
+    let substitute = if held & split_off == split_off { 0 } else { 1 << SYS_ADMIN };
+    held & (needed | substitute)
 }
 
-/// Gives up every capability of the calling thread but those of [`NEEDED`] that it holds, and raises these. For a
-/// process that starts with more, before it has other threads.
+/// Drops all of the calling thread's capabilities except [`NEEDED`], and makes the remaining ones effective.
+/// Call this before spawning threads.
 ///
 /// # Errors
-/// If the kernel refuses, which it does to nobody who asks for less.
+/// Fails only if the system calls are blocked, for example by seccomp.
 pub fn keep_needed() -> Result<()> {
     #[cfg(target_os = "linux")]
     thread::permitted()
@@ -105,17 +104,17 @@ pub fn keep_needed() -> Result<()> {
     Ok(())
 }
 
-/// Gives up all capabilities of all threads of this process, for good: the effective, permitted, inheritable and
-/// ambient sets are emptied, the bounding set where CAP_SETPCAP is held, and programs that are executed gain
-/// nothing (`no_new_privs`).
+/// Permanently drops the capabilities of all threads. Call this once all endpoints are open. It also succeeds
+/// in an unprivileged process.
 ///
-/// Capabilities belong to threads, so this interrupts every other thread with the last real-time signal (SIGRTMAX)
-/// for the length of a few system calls; what it was doing goes on, or returns EINTR where such calls never go on
-/// by themselves. To be called once the process's endpoints are open. It is no error to have none.
+/// This clears the effective, permitted, inheritable and ambient sets, and the bounding set if CAP_SETPCAP is
+/// held. It also sets `no_new_privs`.
+///
+/// Capabilities are per thread, so every other thread is briefly interrupted with SIGRTMAX. Its system call
+/// is restarted, or fails with EINTR if it is not restartable.
 ///
 /// # Errors
-/// If /proc is not there to tell the threads, or one of them blocks that signal. Threads that were reached by then
-/// have no capabilities.
+/// Fails if /proc is not mounted or a thread blocks the signal. Some threads may have dropped their capabilities by then.
 pub fn drop_all() -> Result<()> {
     #[cfg(target_os = "linux")]
     all_threads::drop_all()?;
@@ -136,12 +135,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_is_kept_than_is_needed() {
+    fn only_needed_capabilities_are_kept() {
         let needed = BPF.bit() | NET_ADMIN.bit() | PERFMON.bit();
         assert_eq!(needed_of(u64::MAX), needed);
         assert_eq!(needed_of(needed), needed);
         assert_eq!(needed_of(0), 0);
-        // A capability that is there is used, one that is not is made up for.
+        // CAP_SYS_ADMIN is kept only while it substitutes for another capability.
         let old = NET_ADMIN.bit() | 1 << SYS_ADMIN;
         assert_eq!(needed_of(old | 1), old);
         assert_eq!(needed_of(old | BPF.bit()), old | BPF.bit());

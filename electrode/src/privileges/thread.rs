@@ -1,13 +1,13 @@
-//! Capabilities of the calling thread. Everything here is async-signal-safe: it runs in signal handlers and
-//! between fork and exec, so nothing allocates and errors are numbers.
+//! Reads and drops the calling thread's capabilities. This code runs in signal handlers and after `fork`, so
+//! it is async-signal-safe and returns `errno` values.
 
 use std::ptr;
 
-/// Of the interface with two words a set.
+/// `_LINUX_CAPABILITY_VERSION_3`, in which each set has two 32-bit words.
 const VERSION_3: u32 = 0x2008_0522;
-/// More than there are; the kernel refuses what it does not know.
+/// An upper bound. The kernel rejects the numbers that it does not know.
 const CAPABILITIES_MAX: libc::c_ulong = 64;
-/// Its bit, in the lower word.
+/// A mask for the lower word.
 const CAP_SETPCAP: u32 = 1 << 8;
 
 #[repr(C)]
@@ -26,7 +26,7 @@ struct Word {
 }
 
 fn errno() -> i32 {
-    // SAFETY: always a valid pointer to this thread's own number.
+    // SAFETY: the pointer to this thread's `errno` is always valid.
     unsafe { *libc::__errno_location() }
 }
 
@@ -48,7 +48,6 @@ fn write(words: &[Word; 2]) -> Result<(), i32> {
     checked(unsafe { libc::syscall(libc::SYS_capset, ptr::from_ref(&header), words.as_ptr()) })
 }
 
-/// The permitted set.
 pub(super) fn permitted() -> Result<u64, i32> {
     let words = read()?;
     Ok(u64::from(words[0].permitted) | u64::from(words[1].permitted) << 32)
@@ -56,23 +55,23 @@ pub(super) fn permitted() -> Result<u64, i32> {
 
 /// Makes `set` the effective and permitted set, and empties the others as far as this thread may.
 pub(crate) fn limit_to(set: u64) -> Result<(), i32> {
-    // The bounding set first: emptying it takes CAP_SETPCAP, which whoever has just become another user may use but
-    // does not (it is permitted, not effective). Without it, nothing is lost by failing: what the thread executes later
-    // gains nothing all the same (no_new_privs).
+    // Clear the bounding set first, because that needs CAP_SETPCAP. After a change of user, it is permitted
+    // but not effective. A failure is harmless, since `no_new_privs` also keeps `exec` from granting
+    // capabilities.
     let mut words = read()?;
     if words[0].permitted & CAP_SETPCAP != 0 {
         words[0].effective |= CAP_SETPCAP;
         write(&words)?;
     }
     for capability in 0..CAPABILITIES_MAX {
-        // SAFETY: numbers only.
+        // SAFETY: the call takes no pointers.
         unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability, 0, 0, 0) };
     }
     let clear_all = libc::PR_CAP_AMBIENT_CLEAR_ALL as libc::c_ulong;
-    // SAFETY: numbers only.
+    // SAFETY: the call takes no pointers.
     checked(unsafe { libc::prctl(libc::PR_CAP_AMBIENT, clear_all, 0, 0, 0) }.into())?;
     let word = |set: u32| Word { effective: set, permitted: set, inheritable: 0 };
     write(&[word(set as u32), word((set >> 32) as u32)])?;
-    // SAFETY: numbers only.
+    // SAFETY: the call takes no pointers.
     checked(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1 as libc::c_ulong, 0, 0, 0) }.into())
 }

@@ -1,9 +1,9 @@
-//! What each interface can carry, and who is on its hooks already.
+//! Reports each interface's usable hooks and attached programs.
 
 use serde::Serialize;
 
 use crate::inspect::{self, Attachment};
-use crate::net::{Interface, Netlink, XdpMode, has_carrier_route, native_xdp};
+use crate::net::{Interface, Netlink, XdpMode, has_template_route, native_xdp};
 
 /// One interface as `auto` would see it.
 #[derive(Clone, Debug, Serialize)]
@@ -18,17 +18,17 @@ pub struct InterfaceReport {
     pub mtu: u32,
     /// Frames carry an Ethernet header.
     pub ethernet: bool,
-    /// It is switched on.
+    /// Whether the interface is up.
     pub up: bool,
-    /// Whether its driver has native XDP; `None`: this kernel does not tell (6.3 and later do).
+    /// Whether the driver supports native XDP. `None` before Linux 6.3, which does not report it.
     pub native_xdp: Option<bool>,
-    /// Programs on its hooks, anybody's.
+    /// The attached programs, including those of other software.
     pub programs: Vec<Attachment>,
     /// Hook that `auto` would choose: `tc` or `none`.
     pub hook: &'static str,
-    /// Why that hook.
+    /// The reason for choosing that hook.
     pub reason: String,
-    /// It has a route for the address by which broadcasts pass the IPv4 stack. Without one they are a little slower.
+    /// Whether the interface has a route for IPv4 broadcast templates. Broadcasts are slightly slower without one.
     pub carrier_route: bool,
 }
 
@@ -44,15 +44,14 @@ impl InterfaceReport {
             ethernet: interface.ethernet,
             up: interface.up,
             native_xdp,
-            // What cannot be listed without privileges is left out here and named there.
+            // The list may be incomplete without privileges, which the report mentions separately.
             programs: inspect::on_interface(interface).unwrap_or_default(),
             hook,
             reason,
-            carrier_route: has_carrier_route(interface.index),
+            carrier_route: has_template_route(interface.index),
         }
     }
 
-    /// Lines for people.
     pub(super) fn lines(&self) -> Vec<String> {
         let kind = match (&self.kind, self.ethernet) {
             (Some(kind), _) => kind.as_str(),
@@ -78,7 +77,7 @@ fn choose_hook(interface: &Interface, native_xdp: Option<bool>) -> (&'static str
     if let Some(kind) = &interface.kind {
         return ("tc", format!("{name} is a virtual device ({kind}), where TC is the faster hook"));
     }
-    if Netlink::open().and_then(|mut netlink| netlink.carries_vlans(interface.index)).unwrap_or(false) {
+    if Netlink::open().and_then(|mut netlink| netlink.has_vlans(interface.index)).unwrap_or(false) {
         return ("tc", format!("{name} carries VLANs, whose tags XDP may not see"));
     }
     if let Some(taken) = interface.xdp.iter().find(|p| p.mode != XdpMode::Offloaded) {
@@ -112,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_interface_has_its_hook() {
+    fn ethernet_interfaces_default_to_tc() {
         assert_eq!(choose_hook(&interface(Some("veth")), Some(true)).0, "tc");
         assert_eq!(choose_hook(&interface(None), Some(true)).0, "tc");
         assert_eq!(choose_hook(&interface(None), Some(false)).0, "tc");
@@ -122,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hook_that_is_taken_is_left_alone() {
+    fn occupied_xdp_hook_is_reported() {
         let xdp = vec![XdpProgram { mode: XdpMode::Native, id: 77 }];
         let taken = Interface { xdp, ..interface(None) };
         let (hook, reason) = choose_hook(&taken, Some(true));

@@ -1,4 +1,4 @@
-//! What the running kernel says about itself.
+//! Reports the running kernel's version and BPF settings.
 
 use std::fs;
 use std::path::Path;
@@ -23,7 +23,7 @@ pub struct Kernel {
     pub new_enough: bool,
     /// How TC programs are attached: `tcx` or `clsact`.
     pub tc: &'static str,
-    /// Type information of the kernel is there. The programs need none; tools that look into them do.
+    /// Whether the kernel has BTF. The programs do not need it, but debugging tools do.
     pub btf: bool,
     /// `net.core.bpf_jit_enable`; `None`: not readable here.
     pub jit: Option<u32>,
@@ -52,7 +52,7 @@ impl Kernel {
         }
     }
 
-    /// Lines for people: a fact, and what it means.
+    /// Returns the report's labels and texts.
     pub(super) fn lines(&self) -> Vec<(&'static str, String)> {
         let floor = format!("{}.{}", FLOOR.0, FLOOR.1);
         let version = match (self.version, self.new_enough) {
@@ -100,7 +100,7 @@ fn release() -> String {
     fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned()
 }
 
-/// Version of the running kernel.
+/// Returns the running kernel's major and minor version.
 pub fn kernel_version() -> Option<(u32, u32)> {
     parse_version(&release())
 }
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn releases_of_distributions_are_understood() {
+    fn release_strings_are_parsed() {
         for (release, version) in [
             ("6.1.0-18-amd64", Some((6, 1))),
             ("6.18.44-fc-v657", Some((6, 18))),

@@ -1,9 +1,9 @@
-//! What this machine can do, which backend `auto` would choose and why: nothing is attached to find out.
+//! Reports what this host supports, which backend `auto` would choose, and why. It attaches no programs.
 //!
 //! ```
 //! let report = electrode::probe::probe();
 //! println!("{report}");
-//! assert!(!report.reasons.is_empty(), "a choice without a reason helps nobody");
+//! assert!(!report.reasons.is_empty());
 //! ```
 
 mod interfaces;
@@ -20,7 +20,7 @@ pub use self::trial::Trial;
 pub use crate::privileges::capabilities::{Capabilities, Need};
 
 use crate::error::{Error, Result};
-use crate::net::{CARRIER_V4, Interface};
+use crate::net::{Interface, TEMPLATE_ADDR_V4};
 
 /// What [`probe`] found. Its JSON carries `"schema": 1`.
 #[derive(Clone, Debug, Serialize)]
@@ -31,17 +31,17 @@ pub struct Report {
     pub kernel_programs: bool,
     /// The running kernel.
     pub kernel: Kernel,
-    /// What this thread may do.
+    /// The calling thread's capabilities.
     pub capabilities: Capabilities,
     /// Interfaces of this thread's network namespace.
     pub interfaces: Vec<InterfaceReport>,
     /// What `auto` would choose: `ebpf` or `udp`.
     pub backend: &'static str,
-    /// Why, the first thing to change first.
+    /// The reasons for that choice, starting with the problem to fix first.
     pub reasons: Vec<String>,
 }
 
-/// Looks at this machine from this thread: its capabilities, its network namespace.
+/// Inspects the host, with the calling thread's capabilities and network namespace.
 pub fn probe() -> Report {
     let kernel = Kernel::probe();
     let capabilities = Capabilities::probe();
@@ -51,7 +51,7 @@ pub fn probe() -> Report {
     };
     let mut report = Report {
         schema: 1,
-        kernel_programs: BUILT,
+        kernel_programs: HAS_EBPF,
         kernel,
         capabilities,
         interfaces,
@@ -64,7 +64,7 @@ pub fn probe() -> Report {
 }
 
 impl Report {
-    /// The same for one interface alone.
+    /// Restricts the report to one interface. Fails if it does not exist.
     pub fn only(mut self, name: &str) -> Result<Self> {
         if !self.interfaces.iter().any(|i| i.name == name) {
             let names: Vec<_> = self.interfaces.iter().map(|i| i.name.as_str()).collect();
@@ -84,10 +84,10 @@ impl Report {
     }
 
     fn choose(&mut self) {
-        let obstacles = obstacles(self.kernel_programs, &self.kernel, &self.capabilities);
+        let problems = problems(self.kernel_programs, &self.kernel, &self.capabilities);
         let hooks: Vec<_> = self.hooks().collect();
-        (self.backend, self.reasons) = if !obstacles.is_empty() {
-            ("udp", obstacles.into_iter().map(|o| format!("{}; {}", o.reason, o.hint)).collect())
+        (self.backend, self.reasons) = if !problems.is_empty() {
+            ("udp", problems.into_iter().map(|o| format!("{}; {}", o.reason, o.hint)).collect())
         } else if hooks.is_empty() {
             ("udp", vec!["no Ethernet interface is up, so no hook is available".into()])
         } else {
@@ -102,9 +102,9 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let line = |f: &mut fmt::Formatter<'_>, what: &str, text: &str| writeln!(f, "{what:<17} {text}");
-        for (what, text) in self.kernel.lines() {
-            line(f, what, &text)?;
+        let line = |f: &mut fmt::Formatter<'_>, label: &str, text: &str| writeln!(f, "{label:<17} {text}");
+        for (label, text) in self.kernel.lines() {
+            line(f, label, &text)?;
         }
         let capabilities = match self.capabilities.missing.as_slice() {
             [] => "all present; they are needed only to open endpoints".to_owned(),
@@ -114,8 +114,8 @@ impl fmt::Display for Report {
         for need in &self.capabilities.needed {
             line(f, "", &need.to_string())?;
         }
-        let sees_all = self.capabilities.held.contains(&"CAP_SYS_ADMIN");
-        let held = if sees_all { "held" } else { "not held" };
+        let has_sys_admin = self.capabilities.held.contains(&"CAP_SYS_ADMIN");
+        let held = if has_sys_admin { "held" } else { "not held" };
         let purpose = "only for virtual hosts and for `elecctl status`, `watch` and `detach`, which look up \
              programs by ID; also substitutes for CAP_BPF and CAP_PERFMON";
         line(f, "", &format!("CAP_SYS_ADMIN ({held}): {purpose}"))?;
@@ -130,13 +130,13 @@ impl fmt::Display for Report {
         for (i, reason) in self.reasons.iter().enumerate() {
             line(f, if i == 0 { "because" } else { "" }, reason)?;
         }
-        // Which interface a replica will use is not known here: one with a route is taken for it.
+        // The replica's interface is unknown, so assume that it is one with a route.
         let hooks: Vec<_> = self.hooks().collect();
         if self.kernel_programs && !hooks.is_empty() && !hooks.iter().any(|i| i.carrier_route) {
             let name = if let [only] = hooks[..] { &only.name } else { "INTERFACE" };
             let advice = format!(
                 "IPv4 broadcasts, if you add a route on the replica's interface: `ip route append \
-                 {CARRIER_V4} dev {name}`"
+                 {TEMPLATE_ADDR_V4} dev {name}`"
             );
             line(f, "could be faster", &advice)?;
         }
@@ -144,21 +144,20 @@ impl fmt::Display for Report {
     }
 }
 
-/// Whether this build has kernel programs.
-const BUILT: bool = cfg!(ebpf);
+const HAS_EBPF: bool = cfg!(ebpf);
 
-/// Something between this process and the kernel fast path.
+/// A reason why the eBPF backend is unavailable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Obstacle {
+struct Problem {
     reason: String,
     hint: String,
 }
 
-/// All of them, in the order in which to remove them.
-fn obstacles(built: bool, kernel: &Kernel, capabilities: &Capabilities) -> Vec<Obstacle> {
+/// Returns the problems in the order in which to fix them.
+fn problems(has_ebpf: bool, kernel: &Kernel, capabilities: &Capabilities) -> Vec<Problem> {
     let mut found = Vec::new();
-    let mut add = |reason: String, hint: &str| found.push(Obstacle { reason, hint: hint.to_owned() });
-    if !built {
+    let mut add = |reason: String, hint: &str| found.push(Problem { reason, hint: hint.to_owned() });
+    if !has_ebpf {
         add(
             "this build has no kernel programs".into(),
             "build with feature `ebpf` (the default), which needs clang and libelf",
@@ -178,8 +177,8 @@ fn obstacles(built: bool, kernel: &Kernel, capabilities: &Capabilities) -> Vec<O
             "run as root, or grant them (`setcap cap_bpf,cap_net_admin,cap_perfmon+ep` on the program)",
         );
     } else if let Some(error) = &kernel.trial.error {
-        // Without capabilities the refusal is no news.
-        add(format!("the kernel refuses a BPF program: {error}"), kernel.trial.meaning());
+        // With missing capabilities, this error would be redundant.
+        add(format!("the kernel refuses a BPF program: {error}"), kernel.trial.hint());
     }
     found
 }
@@ -190,9 +189,9 @@ pub(crate) fn kernel_at_least(version: (u32, u32)) -> bool {
     kernel_version().is_some_and(|v| v >= version)
 }
 
-/// What keeps this process from the kernel fast path; `None`: nothing that can be told without attaching.
+/// Returns why the eBPF backend is unavailable, as far as that is known without attaching.
 pub(crate) fn missing() -> Option<Error> {
-    let first = obstacles(BUILT, &Kernel::probe(), &Capabilities::probe()).into_iter().next()?;
+    let first = problems(HAS_EBPF, &Kernel::probe(), &Capabilities::probe()).into_iter().next()?;
     Some(Error::Unavailable { reason: first.reason, hint: first.hint })
 }
 
@@ -238,14 +237,14 @@ mod tests {
     }
 
     fn report(
-        built: bool,
+        has_ebpf: bool,
         kernel: Kernel,
         missing: &[&'static str],
         interfaces: Vec<InterfaceReport>,
     ) -> Report {
         let mut report = Report {
             schema: 1,
-            kernel_programs: built,
+            kernel_programs: has_ebpf,
             kernel,
             capabilities: capabilities(missing),
             interfaces,
@@ -261,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_choice_and_its_first_reason() {
+    fn backend_choice_and_first_reason() {
         let eth = || vec![interface("lo", "none", true), interface("eth0", "xdp", true)];
         let refused = || Err(io::Error::from_raw_os_error(libc::EPERM));
         let table = [
@@ -289,15 +288,15 @@ mod tests {
     }
 
     #[test]
-    fn missing_capabilities_are_not_told_twice() {
+    fn missing_capabilities_are_reported_once() {
         let refused = Err(io::Error::from_raw_os_error(libc::EPERM));
-        let found = obstacles(true, &kernel("6.8.0", (6, 8), refused), &capabilities(&["CAP_BPF"]));
+        let found = problems(true, &kernel("6.8.0", (6, 8), refused), &capabilities(&["CAP_BPF"]));
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].hint.contains("root"));
     }
 
     #[test]
-    fn one_interface_is_judged_alone() {
+    fn report_can_be_restricted_to_one_interface() {
         let all = vec![interface("lo", "none", true), interface("eth0", "tc", true)];
         let report = report(true, good(), &[], all);
         assert_eq!(report.clone().only("eth0").unwrap().backend, "ebpf");
@@ -307,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn what_people_read_names_every_fact() {
+    fn text_report_is_complete() {
         let text = report(true, kernel("6.1.9", (6, 1), Ok(())), &[], vec![interface("eth0", "tc", true)])
             .to_string();
         for part in ["6.1.9", "clsact", "loads", "CAP_NET_ADMIN", "eth0", "ebpf", "because"] {
@@ -316,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn one_interface_with_a_route_for_carriers_is_enough() {
+    fn one_template_route_suppresses_the_advice() {
         let two = vec![interface("docker0", "tc", true), interface("eth0", "tc", true)];
         let mut report = report(true, good(), &["CAP_BPF"], two);
         assert!(report.to_string().contains("dev INTERFACE`"), "{report}");
@@ -326,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_has_a_report() {
+    fn probe_of_this_host_is_consistent() {
         let report = probe();
         assert!(report.kernel.version.is_some());
         assert!(report.interfaces.iter().any(|i| i.name == "lo" && i.hook == "none"));

@@ -1,5 +1,5 @@
-//! Whether the kernel takes a program from this process at all. Capabilities do not tell: those of a user
-//! namespace do not count, and containers filter the system call.
+//! Loads a trivial program to test whether BPF is permitted. Checking capabilities is not enough: those of a
+//! user namespace do not count, and containers may filter the system call.
 
 use std::fmt;
 use std::io;
@@ -7,14 +7,14 @@ use std::os::fd::{FromRawFd, OwnedFd};
 
 use serde::Serialize;
 
-/// What came of loading `return 0` as a TC program.
+/// The result of loading `return 0` as a TC program.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Trial {
-    /// It was taken.
+    /// Whether the program loaded.
     pub loads: bool,
-    /// Why not.
+    /// The error message, if it did not.
     pub error: Option<String>,
-    /// Number of that error.
+    /// The error number.
     pub errno: Option<i32>,
 }
 
@@ -26,8 +26,7 @@ impl Trial {
         }
     }
 
-    /// What an error means here.
-    pub(super) fn meaning(&self) -> &'static str {
+    pub(super) fn hint(&self) -> &'static str {
         match self.errno {
             Some(libc::EPERM | libc::EACCES) => {
                 "capabilities are missing or ineffective: they do not count in a user namespace, and \
@@ -45,7 +44,7 @@ impl fmt::Display for Trial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.error {
             None => f.write_str("loads"),
-            Some(error) => write!(f, "is refused: {error}: {}", self.meaning()),
+            Some(error) => write!(f, "is refused: {error}: {}", self.hint()),
         }
     }
 }
@@ -77,8 +76,7 @@ struct LoadAttributes {
     name: [u8; 16],
 }
 
-/// Loads `r0 = 0; exit` and lets it go. Straight through the system call, so that a build without libbpf
-/// can tell as well.
+/// Loads and closes `r0 = 0; exit`. This uses the raw system call, so that it works without libbpf.
 pub(super) fn load() -> Trial {
     let program = [
         Instruction { opcode: 0xb7, registers: 0, offset: 0, immediate: 0 },
@@ -101,7 +99,7 @@ pub(super) fn load() -> Trial {
     if fd < 0 {
         return Trial::from_result(Err(io::Error::last_os_error()));
     }
-    // SAFETY: a descriptor that was just made and that nobody else owns.
+    // SAFETY: the descriptor is new and has no other owner.
     drop(unsafe { OwnedFd::from_raw_fd(fd as i32) });
     Trial::from_result(Ok(()))
 }
@@ -111,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_says_what_to_try() {
+    fn load_error_has_a_hint() {
         let refused = |errno| Trial::from_result(Err(io::Error::from_raw_os_error(errno))).to_string();
         assert!(refused(libc::EPERM).contains("run as root"), "{}", refused(libc::EPERM));
         assert!(refused(libc::ENOSYS).contains("CONFIG_BPF_SYSCALL"));
@@ -119,15 +117,15 @@ mod tests {
     }
 
     #[test]
-    fn the_attributes_have_the_layout_of_the_kernel() {
+    fn attribute_layout_matches_kernel() {
         assert_eq!(size_of::<LoadAttributes>(), 64);
         assert_eq!(std::mem::offset_of!(LoadAttributes, name), 48);
         assert_eq!(size_of::<Instruction>(), 8);
     }
 
-    /// Whoever may load programs can load this one: any error but a refusal is our mistake.
+    /// Any other error would be a bug in the program or its attributes.
     #[test]
-    fn the_program_itself_is_sound() {
+    fn trial_program_is_valid() {
         let trial = load();
         assert!(
             trial.loads || matches!(trial.errno, Some(libc::EPERM | libc::EACCES | libc::ENOSYS)),

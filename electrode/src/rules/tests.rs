@@ -1,3 +1,5 @@
+//! Unit tests of the fast path's rules.
+
 use super::*;
 use crate::wire::{Batch, Origin};
 use proptest::prelude::*;
@@ -32,7 +34,7 @@ fn round(last: u64, bits: u32, voters: u32, threshold: u32) -> RoundState {
 }
 
 #[test]
-fn f1_another_group_or_configuration_is_not_ours() {
+fn f1_other_group_or_config_is_rejected() {
     let header = ack(1, 1, 0);
     assert_eq!(admit_config(&header, 7, 8), Ok(()));
     assert_eq!(admit_config(&header, 6, 8), Err(Verdict::PassConfig));
@@ -50,34 +52,34 @@ fn f2_each_kind_has_its_state() {
 }
 
 #[test]
-fn f3_only_our_view() {
+fn f3_other_views_are_rejected() {
     assert_eq!(admit_view(View(3), View(3)), Ok(()));
     assert_eq!(admit_view(View(3), View(2)), Err(Verdict::DropViewOld));
     assert_eq!(admit_view(View(3), View(4)), Err(Verdict::PassViewNew));
 }
 
 #[test]
-fn f4_only_the_leader_only_from_its_home_and_only_in_its_known_life() {
+fn f4_leader_needs_its_address_and_incarnation() {
     let members = members();
     let admitted = |sender: u8, from: &str, expected: u32| {
         let header = ack(sender, 1, 0);
         admit_leader(ReplicaId(1), &members, |_| expected, &header, from.parse().unwrap())
     };
-    let life = ack(1, 1, 0).incarnation.get();
-    assert_eq!(admitted(1, "10.0.0.2:9000", life), Ok(()));
-    assert_eq!(admitted(1, "[::ffff:10.0.0.2]:9000", life), Ok(()));
+    let incarnation = ack(1, 1, 0).incarnation.get();
+    assert_eq!(admitted(1, "10.0.0.2:9000", incarnation), Ok(()));
+    assert_eq!(admitted(1, "[::ffff:10.0.0.2]:9000", incarnation), Ok(()));
     for (sender, from) in
         [(0, "10.0.0.1:9000"), (1, "10.0.0.1:9000"), (1, "10.0.0.2:9001"), (0, "10.0.0.2:9000")]
     {
-        assert_eq!(admitted(sender, from, life), Err(Verdict::DropSource), "{sender} {from}");
+        assert_eq!(admitted(sender, from, incarnation), Err(Verdict::DropSource), "{sender} {from}");
     }
-    assert_eq!(admitted(1, "10.0.0.2:9000", life + 1), Err(Verdict::DropSource));
+    assert_eq!(admitted(1, "10.0.0.2:9000", incarnation + 1), Err(Verdict::DropSource));
     assert_eq!(admitted(1, "10.0.0.2:9000", 0), Err(Verdict::DropSource));
-    assert_eq!(admitted(9, "10.0.0.2:9000", life), Err(Verdict::DropSource));
+    assert_eq!(admitted(9, "10.0.0.2:9000", incarnation), Err(Verdict::DropSource));
 }
 
 #[test]
-fn l2_only_members_in_their_known_life() {
+fn l2_voter_needs_its_address_and_incarnation() {
     let members = members();
     let admitted = |sender, from: &str, expected: u32| {
         admit_voter(ReplicaId(0), &members, |_| expected, &ack(sender, 1, 0), from.parse().unwrap())
@@ -88,12 +90,12 @@ fn l2_only_members_in_their_known_life() {
     assert_eq!(admitted(3, "10.0.0.3:9001", 11), Err(Verdict::DropSource));
     assert_eq!(admitted(0xff, "10.0.0.3:9001", 11), Err(Verdict::DropSource));
     assert_eq!(admitted(0, "10.0.0.1:9000", 11), Err(Verdict::DropVoteStranger), "ourselves");
-    assert_eq!(admitted(2, "10.0.0.3:9001", 12), Err(Verdict::DropVoteStranger), "another life");
+    assert_eq!(admitted(2, "10.0.0.3:9001", 12), Err(Verdict::DropVoteStranger), "another incarnation");
     assert!(!incarnation_counts(0, 0), "zero matches nobody");
 }
 
 #[test]
-fn f5_f6_f8_each_position_and_refusal() {
+fn f5_f6_f8_append_decisions() {
     let gate = GateWord { state: GateState::Follow, busy: false, epoch: Epoch(5), op: OpNumber(10) };
     let log = LogState {
         gate,
@@ -115,7 +117,7 @@ fn f5_f6_f8_each_position_and_refusal() {
     let unreleased = LogState { released: OpNumber(2), ..log };
     assert_eq!(decide(unreleased, 11, 11, 0), Append::Full);
     let drained = LogState { slot: SlotTag { epoch: Epoch(4), last: OpNumber(3) }, ..unreleased };
-    assert_eq!(decide(drained, 11, 11, 0), Append::New, "older openings were drained");
+    assert_eq!(decide(drained, 11, 11, 0), Append::New, "older epochs were drained");
     let disk = LogState { durable: Some(OpNumber(8)), ..log };
     assert_eq!(decide(disk, 8, 8, 0), Append::Duplicate);
     assert_eq!(decide(disk, 9, 9, 0), Append::NotDurable);
@@ -123,7 +125,7 @@ fn f5_f6_f8_each_position_and_refusal() {
 }
 
 #[test]
-fn f8_a_duplicate_needs_the_same_opening() {
+fn f8_duplicate_needs_same_epoch() {
     let loaded = GateWord { state: GateState::Follow, busy: false, epoch: Epoch(5), op: OpNumber(10) };
     assert!(still_open(loaded, GateWord { op: OpNumber(12), busy: true, ..loaded }));
     assert!(!still_open(loaded, GateWord { epoch: Epoch(6), ..loaded }));
@@ -136,18 +138,18 @@ fn f10_a_commit_is_applied_as_far_as_the_log_reaches() {
     let word = words::tagged(Epoch(5), OpNumber(9));
     assert_eq!(commit_to_apply(word, Epoch(5), OpNumber(20)), OpNumber(9));
     assert_eq!(commit_to_apply(word, Epoch(5), OpNumber(7)), OpNumber(7));
-    assert_eq!(commit_to_apply(word, Epoch(6), OpNumber(20)), OpNumber(0), "another opening's");
+    assert_eq!(commit_to_apply(word, Epoch(6), OpNumber(20)), OpNumber(0), "another epoch");
 }
 
 #[test]
 fn l3_exactly_one_vote_completes() {
-    let tally = |bits, sender| vote_decision(&round(7, bits, 0b111110, 2), Epoch(5), &ack(sender, 7, 99));
-    assert_eq!(tally(0, 1).unwrap().tally, Tally::Below);
-    assert_eq!(tally(0b10, 2).unwrap().tally, Tally::Completes);
-    assert_eq!(tally(0b110, 3).unwrap().tally, Tally::Above);
-    assert_eq!(tally(0b10, 1), Err(Verdict::DropVoteRepeated));
-    assert_eq!(tally(0, 0), Err(Verdict::DropVoteRepeated), "not a voter of this round");
-    assert_eq!(voters_after(tally(0b10, 2)), 0b110);
+    let decide = |bits, sender| vote_decision(&round(7, bits, 0b111110, 2), Epoch(5), &ack(sender, 7, 99));
+    assert_eq!(decide(0, 1).unwrap().tally, Tally::Below);
+    assert_eq!(decide(0b10, 2).unwrap().tally, Tally::Completes);
+    assert_eq!(decide(0b110, 3).unwrap().tally, Tally::Above);
+    assert_eq!(decide(0b10, 1), Err(Verdict::DropVoteRepeated));
+    assert_eq!(decide(0, 0), Err(Verdict::DropVoteRepeated), "not a voter of this round");
+    assert_eq!(voters_after(decide(0b10, 2)), 0b110);
     let never = vote_decision(&round(7, 0, 0b110, 0), Epoch(5), &ack(1, 7, 99)).unwrap();
     assert_eq!(never.tally, Tally::Above, "threshold zero is never reached");
 }
@@ -171,7 +173,7 @@ fn l2_a_vote_counts_in_its_own_round_only() {
 }
 
 proptest! {
-    /// F5 by definition: compare with the sets of ops themselves.
+    /// Compares F5 with a definition in terms of individual ops.
     #[test]
     fn position_agrees_with_sets_of_ops(tail in 0u64..12, first in 1u64..12, len in 0u64..5) {
         let last = first + len;
@@ -190,7 +192,7 @@ proptest! {
 
     /// Merging is a maximum: any order of the same packets gives the same word, older epochs never win.
     #[test]
-    fn merging_is_order_free(seen in proptest::collection::vec((1u16..4, 0u64..9), 1..8), start in 0usize..8) {
+    fn merge_is_order_independent(seen in proptest::collection::vec((1u16..4, 0u64..9), 1..8), start in 0usize..8) {
         let merge = |word: u64, &(e, op): &(u16, u64)| {
             merge_max(word, Epoch(e), OpNumber(op)).unwrap_or(word)
         };

@@ -69,18 +69,18 @@ impl Poller {
 mod tests {
     use super::*;
 
-    /// As a container runtime does that is older than the call.
+    /// Installs a seccomp filter like that of an old container runtime.
     fn forbid_epoll_pwait2() {
         let filter = |code: u32, jt: u8, jf: u8, k: u32| libc::sock_filter { code: code as u16, jt, jf, k };
         let mut program = [
-            // The call's number; refused with EPERM if it is this one.
+            // Load the system call number, and return EPERM if it matches.
             filter(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, 0),
             filter(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 0, 1, libc::SYS_epoll_pwait2 as u32),
             filter(libc::BPF_RET | libc::BPF_K, 0, 0, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32),
             filter(libc::BPF_RET | libc::BPF_K, 0, 0, libc::SECCOMP_RET_ALLOW),
         ];
         let program = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
-        // SAFETY: numbers, and a program that lives until the call is over. Both are for this thread alone.
+        // SAFETY: the program outlives the call. Both calls affect only this thread.
         unsafe {
             assert_eq!(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), 0);
             let mode = libc::SECCOMP_MODE_FILTER;
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_runtime_that_forbids_the_finer_clock_ends_nobody() {
+    fn wait_falls_back_without_epoll_pwait2() {
         let waited = std::thread::spawn(|| {
             forbid_epoll_pwait2();
             Poller::new()?.wait(Duration::from_micros(10))

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_poller_is_ready_until_its_source_is_drained() {
+    fn poller_is_level_triggered() {
         let (poller, (sender, receiver)) = (Poller::new().unwrap(), UnixDatagram::pair().unwrap());
         poller.add(receiver.as_fd()).unwrap();
         assert_eq!(poller.wait(Duration::from_micros(10)).unwrap(), 0);

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rejected_buffer_size_is_halved() {
+    fn rejected_buffer_size_is_halved() {
         for (limit, expected) in [(8 << 20, Some(4 << 20)), (3 << 19, Some(1 << 20)), (0, None)] {
             let mut size = 0;
             let result = shrink_until_accepted(4 << 20, |bytes| {

@@ -28,7 +28,7 @@ pub struct Config {
     pub dir: PathBuf,
     /// What this member's acknowledgements guarantee.
     pub durability: Durability,
-    /// Where [`Durability::Process`] pins the kernel log: a directory on a BPF file system, by default [`crate::kept::DIR`].
+    /// Where [`Durability::Process`] pins the kernel log: a directory on a BPF file system, by default [`crate::pinned_log::DIR`].
     pub pin_dir: PathBuf,
     /// Whether the caller has a log from an earlier run. [`Durability::Process`] then treats an empty `dir` as lost.
     pub has_log: bool,
@@ -37,7 +37,7 @@ pub struct Config {
 impl Config {
     /// Creates a configuration with [`Durability::Synced`].
     pub fn new(endpoint: EndpointConfig, dir: impl Into<PathBuf>) -> Self {
-        let (durability, pin_dir) = (Durability::default(), crate::kept::DIR.into());
+        let (durability, pin_dir) = (Durability::default(), crate::pinned_log::DIR.into());
         Self { endpoint, dir: dir.into(), durability, pin_dir, has_log: false }
     }
 }

@@ -9,7 +9,7 @@ use super::wire::{
 
 pub(super) struct Connection {
     id: u64,
-    /// Unknown until the peer is heard. It answers a datagram for the wrong identity with an ack.
+    /// Unknown until the peer's first datagram. A peer responds to a datagram for the wrong identity with an ack.
     peer: Identity,
     payload_bytes: usize,
     /// The datagrams to send.

@@ -1,4 +1,4 @@
-//! What the transport keeps across restarts: its incarnation, and acknowledged records that the caller has not persisted (X4, X5).
+//! The transport's persistent state: its incarnation, and acknowledged records that the caller has not persisted (X4, X5).
 
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
@@ -13,7 +13,7 @@ use super::journal::Journal;
 use super::wire::Assembler;
 use super::{Config, Durability, Record};
 use crate::types::{OpNumber, View};
-use crate::{Error, Event, Result, kept};
+use crate::{Error, Event, Result, pinned_log};
 
 const STATE_FILE: &str = "transport.toml";
 const SCHEMA: u32 = 1;
@@ -68,8 +68,8 @@ impl Directory {
         let pinned_log = (config.durability == Durability::Process).then(|| config.pin_dir.join(name));
         let previous = std::mem::replace(&mut directory.state.pinned_log, pinned_log);
         directory.store(acknowledged)?;
-        // It only takes memory now, and this process may lack access to it.
-        let _ = previous.as_deref().map(kept::remove);
+        // The old pinned log is no longer needed, and this process may not be permitted to remove it.
+        let _ = previous.as_deref().map(pinned_log::remove);
         Ok((directory, records))
     }
 
@@ -105,7 +105,7 @@ impl Directory {
         let (is_pinned, op_min) = match &self.state.acknowledged {
             Acknowledged::Persisted => return Ok(Acknowledged::Persisted),
             Acknowledged::Journaled { op } => (false, *op),
-            Acknowledged::Volatile { boot_id: then, is_pinned } if *then == boot_id()? => (*is_pinned, 0),
+            Acknowledged::Volatile { boot_id: stored, is_pinned } if *stored == boot_id()? => (*is_pinned, 0),
             _ => return Ok(Acknowledged::Incomplete),
         };
         let mut assembler = Assembler::default();
@@ -116,7 +116,7 @@ impl Directory {
         };
         if let Some(log) = self.state.pinned_log.as_ref().filter(|_| is_pinned) {
             journal.start_segment(view, op).map_err(&failed)?;
-            let is_complete = kept::take(log, OpNumber(op), view, &mut |event| {
+            let is_complete = pinned_log::take(log, OpNumber(op), view, &mut |event| {
                 if let Event::Logged { last, payload, .. } = event {
                     op = last.0;
                     journal.buffer(view, op, payload);
@@ -167,7 +167,7 @@ impl Directory {
     }
 
     /// Call before the gate opens at `op`, with all earlier records persisted.
-    pub fn begin(&mut self, view: View, op: u64, is_pinned: bool) -> Result<()> {
+    pub fn prepare_join(&mut self, view: View, op: u64, is_pinned: bool) -> Result<()> {
         self.release_all()?;
         if self.state.pinned_log.is_none() {
             return self.end_recovery();
@@ -205,7 +205,7 @@ impl Directory {
             let acknowledged = self.recover(&mut Vec::new())?;
             self.store(acknowledged)?;
         }
-        self.pinned_log().map_or(Ok(()), kept::remove)
+        self.pinned_log().map_or(Ok(()), pinned_log::remove)
     }
 }
 

@@ -64,7 +64,7 @@ impl Follower {
         self.joined.take()
     }
 
-    /// The next opening of the gate forgets the durable op and the Prepares behind a gap.
+    /// Reopening the gate discards the endpoint's durable op and the Prepares after a gap.
     pub fn on_frozen(&mut self) {
         (self.acknowledged, self.gap) = (0, None);
     }
@@ -104,7 +104,7 @@ impl Follower {
         self.unpersisted.is_empty()
     }
 
-    /// Returns the last record that this covers anew. Records that the caller has not taken are never covered.
+    /// Returns the position of the last newly persisted record. Ignores records that the caller has not taken yet.
     pub fn set_persisted(&mut self, upto: (View, u64)) -> Option<(View, u64)> {
         let taken = self.unpersisted.len() - self.records.len();
         let covered = self.unpersisted.partition_point(|record| record.position <= upto).min(taken);
@@ -113,16 +113,16 @@ impl Follower {
     }
 
     /// The op to acknowledge, if it has grown. Only a record's last fragment waits for the sync, so a record may exceed the window.
-    pub fn take_ack(&mut self, held: OpNumber) -> Option<OpNumber> {
-        let op = self.unpersisted.front().map_or(held.0, |record| record.last_op - 1);
+    pub fn take_ack(&mut self, tail: OpNumber) -> Option<OpNumber> {
+        let op = self.unpersisted.front().map_or(tail.0, |record| record.last_op - 1);
         (op > std::mem::replace(&mut self.acknowledged, op)).then_some(OpNumber(op))
     }
 
-    pub fn take_gap(&mut self, now: u64, held: OpNumber) -> Option<RangeInclusive<u64>> {
-        self.gap.take_if(|(last, _)| *last <= held.0);
+    pub fn take_gap(&mut self, now: u64, tail: OpNumber) -> Option<RangeInclusive<u64>> {
+        self.gap.take_if(|(last, _)| *last <= tail.0);
         let (last, report_at) = self.gap.as_mut().filter(|(_, at)| *at <= now)?;
         *report_at = now + GAP_REPORT_NS;
-        Some(held.0 + 1..=*last)
+        Some(tail.0 + 1..=*last)
     }
 
     pub fn deadline(&self) -> Option<u64> {

@@ -53,7 +53,7 @@ struct Member {
     /// The number of its invitation.
     serial: u64,
     has_joined: bool,
-    takes_gso: bool,
+    accepts_gso: bool,
     matched: u64,
     in_flight: InFlight,
 }
@@ -109,7 +109,7 @@ impl Leader {
             id,
             serial,
             has_joined: false,
-            takes_gso: true,
+            accepts_gso: true,
             matched: index,
             in_flight,
         });
@@ -123,8 +123,8 @@ impl Leader {
     pub fn on_control(&mut self, now: u64, from: ReplicaId, control: Control) {
         let Some(member) = self.members.iter_mut().find(|member| member.id == from) else { return };
         match control {
-            Control::Joined { serial, takes_gso } if serial == member.serial => {
-                (member.has_joined, member.takes_gso) = (true, takes_gso);
+            Control::Joined { serial, accepts_gso } if serial == member.serial => {
+                (member.has_joined, member.accepts_gso) = (true, accepts_gso);
             }
             Control::Gap { serial, ops } if serial == member.serial => member.in_flight.on_gap(now, ops),
             Control::Left { serial } if serial == member.serial => self.exclude(from),
@@ -196,7 +196,7 @@ impl Leader {
                 self.backlog.unicast(endpoint, in_flight.sent(), *id)?;
             }
         }
-        endpoint.send_trains(self.members.iter().all(|member| member.takes_gso));
+        endpoint.set_gso(self.members.iter().all(|member| member.accepts_gso));
         let Round { voters, threshold, commit, .. } = self.backlog.round;
         while self.sent < self.backlog.tail() {
             let needed =

@@ -56,7 +56,7 @@ use self::peers::Peers;
 use crate::auth::Keys;
 use crate::config::{Acks, EndpointConfig};
 use crate::types::ReplicaId;
-use crate::{Endpoint, Error, Event, Patience, Result};
+use crate::{Endpoint, Error, Event, Result, WakePolicy};
 
 /// The largest message.
 pub const MESSAGE_BYTES_MAX: usize = 1 << 30;
@@ -86,8 +86,8 @@ pub struct Transport {
     has_failed: bool,
 }
 
-/// Adds the setting to an error about the pinned log at `log`.
-fn name_pin_dir(mut error: Error, log: &std::path::Path) -> Error {
+/// Adds a hint about `pin_dir` to an error that concerns the pinned log at `log`.
+fn with_pin_dir_hint(mut error: Error, log: &std::path::Path) -> Error {
     if let Error::Unavailable { reason, hint } = &mut error
         && reason.contains(&*log.to_string_lossy())
     {
@@ -114,7 +114,7 @@ impl Transport {
         let config = EndpointConfig { acks, incarnation, peer_incarnation: 0, ..config.endpoint };
         let endpoint = match directory.pinned_log() {
             Some(log) => {
-                Endpoint::open_with_pinned_log(config, log).map_err(|error| name_pin_dir(error, log))?
+                Endpoint::open_with_pinned_log(config, log).map_err(|error| with_pin_dir_hint(error, log))?
             }
             None => Endpoint::open(config)?,
         };
@@ -218,8 +218,8 @@ impl Transport {
     }
 
     /// Flushes, and blocks until there is something to poll, a timer is due or `timeout` elapses.
-    /// [`Patience::Batch`] counts datagrams.
-    pub fn wait(&mut self, timeout: Duration, patience: Patience) -> Result<()> {
+    /// [`WakePolicy::Batch`] counts datagrams.
+    pub fn wait(&mut self, timeout: Duration, policy: WakePolicy) -> Result<()> {
         self.flush()?;
         let now = self.endpoint.now_ns();
         let leader = self.leader.as_ref().and_then(|leader| leader.deadline(now));
@@ -228,7 +228,7 @@ impl Transport {
         if timeout.is_zero() || self.follower.has_record() {
             return Ok(());
         }
-        self.endpoint.wait(timeout, patience)
+        self.endpoint.wait(timeout, policy)
     }
 
     /// See [`Endpoint::wake_on`].

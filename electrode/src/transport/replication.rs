@@ -144,11 +144,12 @@ impl Transport {
         if !self.follower.is_persisted() {
             return Ok(false);
         }
-        self.directory.begin(view, op, self.endpoint.logs_in_kernel())?;
+        self.directory.prepare_join(view, op, self.endpoint.logs_in_kernel())?;
         self.endpoint.gate().follow(view, leader, OpNumber(op))?;
         self.follower.join(invitation);
         self.invitation = None;
-        self.peers.send_control(leader, &Control::Joined { serial, takes_gso: self.endpoint.takes_trains() });
+        self.peers
+            .send_control(leader, &Control::Joined { serial, accepts_gso: self.endpoint.supports_gso() });
         Ok(true)
     }
 
@@ -193,11 +194,11 @@ impl Transport {
 
     /// Continues after [`Self::freeze`]. The caller must still follow the same leader, with all of its entries.
     pub fn resume(&mut self) -> Result<()> {
-        let held = self.endpoint.held();
+        let tail = self.endpoint.last_op();
         if let Some(Invitation { view, leader, .. }) = self.following().filter(|_| !self.has_failed)
             && self.endpoint.gate().state() == GateState::Frozen
         {
-            self.endpoint.gate().follow(view, leader, held)?;
+            self.endpoint.gate().follow(view, leader, tail)?;
         }
         Ok(())
     }
@@ -252,7 +253,7 @@ impl Transport {
             self.leave()?;
         }
         if let Some(Invitation { leader, serial, .. }) = self.following() {
-            let first = self.follower.take_gap(now, self.endpoint.held());
+            let first = self.follower.take_gap(now, self.endpoint.last_op());
             let later =
                 std::iter::from_fn(|| self.endpoint.take_later_gap()).map(|gap| gap.start().0..=gap.end().0);
             for ops in first.into_iter().chain(later) {
@@ -265,7 +266,7 @@ impl Transport {
     pub(super) fn flush_replication(&mut self, now: u64) -> Result<()> {
         if self.durability == Durability::Synced
             && self.endpoint.gate().state() == GateState::Follow
-            && let Some(op) = self.follower.take_ack(self.endpoint.held())
+            && let Some(op) = self.follower.take_ack(self.endpoint.last_op())
         {
             self.endpoint.acknowledge(op)?;
         }

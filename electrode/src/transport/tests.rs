@@ -1,4 +1,4 @@
-//! The parts of the transport that need no kernel. The tests of `electrode-raft` cover the whole, with eBPF and faults.
+//! Tests of the parts of the transport that need no eBPF. The tests of `electrode-raft` cover the whole, with eBPF and faults.
 
 use std::net::UdpSocket;
 use std::time::Instant;
@@ -10,7 +10,7 @@ use crate::config::{Backend, UdpSend};
 use crate::types::View;
 
 #[test]
-fn messages_arrive_once_and_in_order_despite_loss_duplication_and_reordering() {
+fn stream_survives_loss_duplication_and_reordering() {
     for seed in 0..20 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let sizes = [0, 1, 166, 167, 100_000, 3, 0, 5000];
@@ -22,7 +22,7 @@ fn messages_arrive_once_and_in_order_despite_loss_duplication_and_reordering() {
             messages.get(step).into_iter().for_each(|message| ends[0].send(wire::MESSAGE, message));
             ends[from].retransmit(now);
             let mut datagrams: Vec<_> =
-                ends[from].take_datagrams(now).flat_map(|one| vec![one; rng.usize(0..3)]).collect();
+                ends[from].take_datagrams(now).flat_map(|sent| vec![sent; rng.usize(0..3)]).collect();
             rng.shuffle(&mut datagrams);
             for datagram in datagrams {
                 assert!(datagram.len() <= 200);
@@ -51,7 +51,7 @@ fn arbitrary_datagrams_are_handled_or_rejected() {
 }
 
 #[test]
-fn the_journal_drops_persisted_segments_and_ignores_a_torn_write() {
+fn journal_drops_persisted_segments_and_ignores_torn_write() {
     let (dir, view) = (tempfile::tempdir().unwrap(), View(3));
     let mut journal = Journal::open(dir.path()).unwrap();
     journal.start_segment(view, 0).unwrap();
@@ -69,7 +69,7 @@ fn the_journal_drops_persisted_segments_and_ignores_a_torn_write() {
 }
 
 #[test]
-fn a_restart_discards_queued_messages_and_an_earlier_incarnation_is_stopped() {
+fn restart_discards_queue_and_stale_incarnation_is_stopped() {
     let (dir, host) = (tempfile::tempdir().unwrap(), SocketAddr::from(([127, 49, fastrand::u8(..), 1], 0)));
     let members = [(); 2].map(|()| UdpSocket::bind(host).unwrap()).map(|socket| socket.local_addr().unwrap());
     let open = |id: u8, name: &str| {
@@ -78,8 +78,8 @@ fn a_restart_discards_queued_messages_and_an_earlier_incarnation_is_stopped() {
         Transport::open(Config::new(endpoint, dir.path().join(name))).unwrap()
     };
     let receive = |receiver: &mut Transport, other: &mut Transport| -> Result<Incoming> {
-        let since = Instant::now();
-        while since.elapsed().as_secs() < 30 {
+        let started = Instant::now();
+        while started.elapsed().as_secs() < 30 {
             for end in [&mut *other, receiver] {
                 end.flush().and_then(|()| end.poll(&mut |_, _| {}))?;
             }

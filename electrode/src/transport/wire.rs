@@ -44,7 +44,7 @@ pub(super) fn take_word(bytes: &mut &[u8]) -> Option<u64> {
     take(bytes).map(u64::from_le_bytes)
 }
 
-/// What leaders and followers tell each other about the broadcasts.
+/// The control messages between a leader and its followers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Control {
     /// The broadcasts after `op` continue a log that ends at `index`.
@@ -56,7 +56,7 @@ pub(super) enum Control {
     },
     Joined {
         serial: u64,
-        takes_gso: bool,
+        accepts_gso: bool,
     },
     Left {
         serial: u64,
@@ -75,7 +75,7 @@ impl Control {
     pub fn encode(&self) -> (u8, Vec<u8>) {
         let (kind, words): (u8, &[u64]) = match *self {
             Self::Invite { serial, view, op, index } => (1, &[serial, view.0, op, index]),
-            Self::Joined { serial, takes_gso } => (2, &[serial, takes_gso.into()]),
+            Self::Joined { serial, accepts_gso } => (2, &[serial, accepts_gso.into()]),
             Self::Left { serial } => (3, &[serial]),
             Self::Gap { serial, ref ops } => (4, &[serial, *ops.start(), *ops.end()]),
         };
@@ -90,7 +90,7 @@ impl Control {
                 let (view, op) = (View(word()?), word().filter(|op| op >> crate::abi::OP_BITS == 0)?);
                 Self::Invite { serial, view, op, index: word()? }
             }
-            2 => Self::Joined { serial, takes_gso: word()? != 0 },
+            2 => Self::Joined { serial, accepts_gso: word()? != 0 },
             3 => Self::Left { serial },
             4 => Self::Gap { serial, ops: word()?..=word()? },
             _ => return None,

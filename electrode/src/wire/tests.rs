@@ -1,3 +1,5 @@
+//! Unit tests of header construction and validation.
+
 use super::*;
 use proptest::prelude::*;
 use zerocopy::IntoBytes;
@@ -42,7 +44,7 @@ fn ack_echoes_the_round_and_nothing_else() {
 }
 
 #[test]
-fn an_ack_of_ones_own_is_the_one_that_answers() {
+fn both_ack_constructors_agree() {
     let header = LEADER.prepare(&BATCH, OpNumber(9), ReplicaSet::all(3), 7);
     let me = Origin { sender: Some(ReplicaId(2)), incarnation: 8, ..LEADER };
     let batch = Batch { last: OpNumber(15), ..BATCH };
@@ -61,7 +63,7 @@ fn commit_and_message_are_well_formed() {
 }
 
 #[test]
-fn each_defect_is_named() {
+fn each_defect_has_its_error() {
     let big = OpNumber(1 << 48);
     assert_eq!(parse(&[0; 79]), Err(WireError::TooShort { bytes: 79 }));
     assert_eq!(edited(|h| h.magic = 1.into(), b""), Err(WireError::Magic(1)));
@@ -86,13 +88,12 @@ fn each_defect_is_named() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_parsed_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let _ = parse(&bytes);
     }
 
-    /// A mutated Prepare never panics, and what is accepted keeps the promises of F1.
     #[test]
-    fn mutations_never_break_the_promises(
+    fn accepted_mutations_satisfy_f1(
         flips in proptest::collection::vec((0usize..110, any::<u8>()), 1..6),
         cut in 0usize..120,
     ) {

@@ -1,4 +1,4 @@
-//! `AsyncEndpoint`: a task is woken for what comes, sleeps when nothing does, and may stop waiting at any time.
+//! Tests of wake-ups and cancellation in `AsyncEndpoint`.
 
 use std::future::Future;
 use std::net::{SocketAddr, UdpSocket};
@@ -6,24 +6,23 @@ use std::time::Duration;
 
 use electrode::config::EndpointConfig;
 use electrode::types::{OpNumber, ReplicaId, View};
-use electrode::{AsyncEndpoint, Endpoint, Event, Patience, Round};
+use electrode::{AsyncEndpoint, Endpoint, Event, Round, WakePolicy};
 use tokio::time::timeout;
 
-/// Far beyond what any step takes.
 const DEADLINE: Duration = Duration::from_secs(30);
-/// How long a sleeper is watched: one that does not sleep is back at once.
-const WATCHED: Duration = Duration::from_millis(100);
+/// How long a wait must last to count as sleeping.
+const IDLE_TIME: Duration = Duration::from_millis(100);
 
-/// Runs a test as a task that may move between threads. One that spins without end fails, and holds nobody up.
+/// Runs a test on a multi-threaded runtime, and fails it after [`DEADLINE`].
 fn run(test: impl Future<Output = ()> + Send + 'static) {
     let (done, outcome) = std::sync::mpsc::channel();
-    // Spinning tasks would keep the runtime's own clock from going on.
+    // The deadline is enforced outside the runtime, because a spinning task would stall its timers.
     std::thread::spawn(move || {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let _ = done.send(runtime.block_on(runtime.spawn(test)));
     });
-    if let Err(panic) = outcome.recv_timeout(DEADLINE).expect("still at it after half a minute") {
+    if let Err(panic) = outcome.recv_timeout(DEADLINE).expect("the test timed out") {
         std::panic::resume_unwind(panic.into_panic());
     }
 }
@@ -45,7 +44,7 @@ fn messages(endpoint: &mut Endpoint) -> usize {
 }
 
 #[test]
-fn members_that_only_wait_and_poll_replicate_a_log() {
+fn async_members_replicate_a_log() {
     const OPS: u64 = 200;
     run(async {
         let mut endpoints = open(3);
@@ -54,8 +53,8 @@ fn members_that_only_wait_and_poll_replicate_a_log() {
             endpoint.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
             let mut follower = AsyncEndpoint::new(endpoint).unwrap();
             followers.push(tokio::spawn(async move {
-                while follower.held() < OpNumber(OPS) {
-                    follower.wait(Patience::Eager).await.unwrap();
+                while follower.last_op() < OpNumber(OPS) {
+                    follower.wait(WakePolicy::Eager).await.unwrap();
                     follower.elec_poll_message(64, &mut |_| ()).unwrap();
                 }
             }));
@@ -66,7 +65,7 @@ fn members_that_only_wait_and_poll_replicate_a_log() {
             let round = Round::majority(3, ReplicaId(0), op..=op, OpNumber(op.0 - 1));
             leader.elec_broadcast(&round, b"op").unwrap();
             while leader.rounds_in_flight() > 0 {
-                leader.wait(Patience::Eager).await.unwrap();
+                leader.wait(WakePolicy::Eager).await.unwrap();
                 leader.elec_poll_message(64, &mut |_| ()).unwrap();
             }
         }
@@ -77,17 +76,17 @@ fn members_that_only_wait_and_poll_replicate_a_log() {
 }
 
 #[test]
-fn a_wait_ends_exactly_as_long_as_something_is_there() {
+fn wait_returns_only_while_events_are_pending() {
     run(async {
         let mut endpoints = open(2);
         let mut sleeper = AsyncEndpoint::new(endpoints.remove(0)).unwrap();
         let mut sender = endpoints.remove(0);
         for _ in 0..3 {
-            assert!(timeout(WATCHED, sleeper.wait(Patience::Eager)).await.is_err(), "woken for nothing");
+            assert!(timeout(IDLE_TIME, sleeper.wait(WakePolicy::Eager)).await.is_err(), "spurious wake-up");
             sender.send_to_member(ReplicaId(0), b"hello").unwrap();
             sender.flush().unwrap();
             for _ in 0..2 {
-                sleeper.wait(Patience::Eager).await.unwrap();
+                sleeper.wait(WakePolicy::Eager).await.unwrap();
             }
             assert_eq!(messages(&mut sleeper), 1);
         }
@@ -99,7 +98,7 @@ fn a_wait_ends_exactly_as_long_as_something_is_there() {
 mod kernel {
     use std::sync::Arc;
 
-    use crate::common::actor::Actor;
+    use crate::common::mock_peer::MockPeer;
     use crate::common::{group, hosts, privileged};
     use electrode::abi::Verdict;
     use electrode::config::Backend;
@@ -107,15 +106,15 @@ mod kernel {
 
     use super::*;
 
-    /// What the kernel logs brings no datagram: only an armed doorbell tells of it.
+    /// A Prepare that the kernel logs never reaches the socket, so only the doorbell can wake the task.
     #[test]
-    fn the_kernel_wakes_a_task_that_waits_and_no_other() {
-        if !privileged("the_kernel_wakes_a_task_that_waits_and_no_other") {
+    fn doorbell_rings_only_for_waiting_task() {
+        if !privileged("doorbell_rings_only_for_waiting_task") {
             return;
         }
         run(async {
             let fabric = hosts::fabric(2, Family::V4);
-            let leader = Arc::new(Actor::new(&fabric, 0));
+            let leader = Arc::new(MockPeer::new(&fabric, 0));
             let mut endpoint = group::open(&fabric, 2, 1, &|c| c.backend = Backend::Ebpf);
             endpoint.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
             let to = endpoint.local_addr();
@@ -123,26 +122,29 @@ mod kernel {
             let rang = |follower: &Endpoint| follower.stats().unwrap().kernel(Verdict::Rang);
             for op in (1..=9).step_by(2) {
                 let before = rang(&follower);
-                // Lies down, and gets up again for another reason.
-                assert!(timeout(WATCHED, follower.wait(Patience::Eager)).await.is_err(), "woken for nothing");
+                // A cancelled wait must disarm the doorbell.
+                assert!(
+                    timeout(IDLE_TIME, follower.wait(WakePolicy::Eager)).await.is_err(),
+                    "spurious wake-up"
+                );
                 leader.prepare_ops(to, [op]);
                 assert_eq!(leader.acks_up_to(op).last(), Some(&op));
-                assert_eq!(rang(&follower), before, "rang for nobody");
-                follower.wait(Patience::Eager).await.unwrap();
+                assert_eq!(rang(&follower), before, "the doorbell stayed armed");
+                follower.wait(WakePolicy::Eager).await.unwrap();
                 follower.elec_poll_message(64, &mut |_| ()).unwrap();
-                assert_eq!(follower.held(), OpNumber(op));
+                assert_eq!(follower.last_op(), OpNumber(op));
 
-                let sends = Arc::clone(&leader);
+                let sender = Arc::clone(&leader);
                 let later = std::thread::spawn(move || {
-                    std::thread::sleep(WATCHED);
-                    sends.prepare_ops(to, [op + 1]);
+                    std::thread::sleep(IDLE_TIME);
+                    sender.prepare_ops(to, [op + 1]);
                 });
-                follower.wait(Patience::Eager).await.unwrap();
+                follower.wait(WakePolicy::Eager).await.unwrap();
                 later.join().unwrap();
                 assert_eq!(leader.acks_up_to(op + 1).last(), Some(&(op + 1)));
                 assert_eq!(rang(&follower), before + 1);
                 follower.elec_poll_message(64, &mut |_| ()).unwrap();
-                assert_eq!(follower.held(), OpNumber(op + 1));
+                assert_eq!(follower.last_op(), OpNumber(op + 1));
             }
             assert_eq!(follower.stats().unwrap().socket.received, 0);
         });

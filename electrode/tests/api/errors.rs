@@ -1,4 +1,4 @@
-//! What an endpoint refuses, and how it says so. Needs no privileges: two members on the loopback interface.
+//! Tests of the endpoint's errors. They use the loopback interface and need no privileges.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
@@ -22,47 +22,47 @@ fn peer_and_config() -> (UdpSocket, EndpointConfig) {
     (peer, config)
 }
 
-fn refusal(config: EndpointConfig) -> Error {
+fn open_error(config: EndpointConfig) -> Error {
     Endpoint::open(config).err().expect("must be refused")
 }
 
 #[test]
-fn a_taken_port_is_named() {
+fn port_in_use_is_reported() {
     let (_peer, mut config) = peer_and_config();
     let taken = UdpSocket::bind(config.members[0]).unwrap();
-    let error = refusal(config.clone());
+    let error = open_error(config.clone());
     assert!(matches!(&error, Error::Bind { addr, .. } if *addr == config.members[0]));
     let text = error.to_string();
     assert!(text.contains(&config.members[0].to_string()) && text.contains("another replica"), "{text}");
-    // Also where the fast path would have been tried first.
+    // `Auto` must not hide the error by falling back.
     config.backend = Backend::Auto;
-    assert!(matches!(refusal(config.clone()), Error::Bind { .. }));
+    assert!(matches!(open_error(config.clone()), Error::Bind { .. }));
     drop(taken);
     Endpoint::open(config).unwrap();
 }
 
 #[test]
-fn an_address_of_another_host_is_named() {
-    // TEST-NET-1: nobody's.
+fn non_local_address_is_reported() {
+    // TEST-NET-1 is never assigned to a host.
     let members = ["192.0.2.1:7000", "192.0.2.2:7000"].map(|m| m.parse().unwrap());
     for backend in [UDP, Backend::Auto, Backend::Ebpf] {
         let mut config = EndpointConfig::new(members.to_vec(), ReplicaId(0));
         config.backend = backend;
-        let text = refusal(config).to_string();
+        let text = open_error(config).to_string();
         assert!(text.contains("192.0.2.1:7000") && text.contains("not on this host"), "{text}");
     }
 }
 
 #[test]
-fn a_wrong_interface_is_named() {
+fn unknown_interface_is_reported() {
     let (_peer, mut config) = peer_and_config();
     config.interface = Some("nosuch0".into());
-    let text = refusal(config.clone()).to_string();
+    let text = open_error(config.clone()).to_string();
     assert!(text.contains("nosuch0") && text.contains("does not exist; available:"), "{text}");
-    assert!(text.contains("lo"), "it tells which there are: {text}");
+    assert!(text.contains("lo"), "no list of interfaces: {text}");
     config.interface = Some("lo".into());
     Endpoint::open(config.clone()).unwrap();
-    // The whole of 127.0.0.0/8 is there.
+    // The loopback interface has all of 127.0.0.0/8.
     config.members[0].set_ip([127, 0, 0, 5].into());
     Endpoint::open(config.clone()).unwrap();
     config.interface = None;
@@ -70,22 +70,22 @@ fn a_wrong_interface_is_named() {
 }
 
 #[test]
-fn a_message_too_large_is_refused_before_anything_is_sent() {
+fn oversized_message_is_rejected_before_sending() {
     let (peer, mut config) = peer_and_config();
     config.payload_bytes_max = Some(100);
     let mut endpoint = Endpoint::open(config).unwrap();
     endpoint.gate().lead(View(0), OpNumber(0)).unwrap();
     let (to, both) = (peer.local_addr().unwrap(), ReplicaSet::all(2));
     let too_large = [7; 101];
-    let refusals = [
+    let results = [
         endpoint.elec_broadcast(&round(1, 1), &too_large),
         endpoint.resend(&round(1, 1), both, &too_large),
         endpoint.send_message(to, &too_large),
         endpoint.send_to_member(ReplicaId(1), &too_large),
         endpoint.broadcast_message(both, &too_large),
     ];
-    for refusal in refusals {
-        let error = refusal.unwrap_err();
+    for result in results {
+        let error = result.unwrap_err();
         assert!(matches!(error, Error::TooLarge { bytes: 101, max: 100 }));
         let text = error.to_string();
         assert!(text.contains("101 bytes") && text.contains("payload_bytes_max"), "{text}");
@@ -94,7 +94,7 @@ fn a_message_too_large_is_refused_before_anything_is_sent() {
     assert_eq!(endpoint.stats().unwrap().socket.sent, 0);
     assert!(peer.recv(&mut [0; 2048]).is_err(), "something was sent");
     assert_eq!(endpoint.rounds_in_flight(), 0);
-    // What fits leaves; the refused round takes no place in the window.
+    // The rejected round did not occupy its slot.
     endpoint.elec_broadcast(&round(1, 1), &too_large[..100]).unwrap();
     endpoint.flush().unwrap();
     assert_eq!(peer.recv(&mut [0; 2048]).unwrap(), electrode::abi::HEADER_BYTES + 100);
@@ -114,7 +114,7 @@ fn round(first: u64, last: u64) -> Round {
 }
 
 #[test]
-fn rounds_that_cannot_be_are_refused() {
+fn invalid_rounds_and_roles_are_rejected() {
     let (peer, config) = peer_and_config();
     let mut endpoint = Endpoint::open(config).unwrap();
     let role = |error: Error| match error {
@@ -150,11 +150,11 @@ fn rounds_that_cannot_be_are_refused() {
     assert_eq!(received, 16, "only what was accepted is sent");
 }
 
-/// Polls until `done`; returns what was handed over, in words.
+/// Polls until `done`, and returns descriptions of the events.
 fn poll_until(endpoint: &mut Endpoint, done: impl Fn(&[String], &Endpoint) -> bool) -> Vec<String> {
-    let (since, mut events) = (Instant::now(), vec![]);
+    let (start, mut events) = (Instant::now(), vec![]);
     while !done(&events, endpoint) {
-        assert!(since.elapsed() < DEADLINE, "{events:?} {:?}", endpoint.stats());
+        assert!(start.elapsed() < DEADLINE, "{events:?} {:?}", endpoint.stats());
         endpoint
             .elec_poll_message(64, &mut |event| {
                 events.push(match event {
@@ -181,9 +181,9 @@ fn prepare(origin: &Origin, op: u64) -> Vec<u8> {
     origin.prepare(&batch, OpNumber(0), ReplicaSet::EMPTY, 0).as_bytes().to_vec()
 }
 
-/// F1, F4 in user space, where there are no programs: a follower hears its leader and nobody else.
+/// Checks F1 and F4 in user space.
 #[test]
-fn strangers_are_not_heard() {
+fn follower_accepts_only_its_leader() {
     let (leader, mut config) = peer_and_config();
     (config.config_hash, config.group) = (77, 5);
     let own = config.members[0];
@@ -208,7 +208,7 @@ fn strangers_are_not_heard() {
         leader.send_to(bytes, own).unwrap();
     }
     poll_until(&mut endpoint, |_, endpoint| endpoint.stats().unwrap().malformed == 3);
-    assert!(leader.recv(&mut [0; 2048]).is_err(), "somebody was acknowledged");
+    assert!(leader.recv(&mut [0; 2048]).is_err(), "an invalid Prepare was acknowledged");
 
     leader.send_to(&prepare(&honest, 1), own).unwrap();
     assert_eq!(poll_until(&mut endpoint, |e, _| !e.is_empty()), ["logged 1"]);
@@ -217,7 +217,7 @@ fn strangers_are_not_heard() {
     assert_eq!(wire::parse(&ack[..bytes]).unwrap().0.last(), OpNumber(1));
 }
 
-/// `auto` on the loopback interface takes sockets and says why; asking for the kernel is an error that says it too.
+/// `Auto` falls back to UDP, and `Ebpf` fails with the same reason.
 #[test]
 fn the_loopback_interface_has_no_fast_path() {
     let (_peer, mut config) = peer_and_config();
@@ -227,23 +227,23 @@ fn the_loopback_interface_has_no_fast_path() {
     let reason = choice.reason.expect("a reason");
     config.backend = Backend::Ebpf;
     config.acks = Acks::ByCaller;
-    let text = refusal(config).to_string();
+    let text = open_error(config).to_string();
     assert_eq!(reason, text);
     let known = ["is on this host", "this build has no kernel programs", "CAP_BPF"];
     assert!(known.iter().any(|k| text.contains(k)), "{text}");
-    assert!(text.contains("udp") || text.contains("build with feature"), "it says what to do: {text}");
+    assert!(text.contains("udp") || text.contains("build with feature"), "no hint: {text}");
 }
 
 #[test]
-fn a_configuration_that_contradicts_itself_opens_nothing() {
+fn invalid_config_binds_nothing() {
     let (_peer, config) = peer_and_config();
     let own: SocketAddr = config.members[0];
     let mut wrong = config.clone();
     wrong.payload_bytes_max = Some(8893);
-    assert!(refusal(wrong).to_string().contains("8892"));
+    assert!(open_error(wrong).to_string().contains("8892"));
     let mut wrong = config.clone();
     wrong.members.push(own);
-    assert!(refusal(wrong).to_string().contains("share the address"));
-    // Nothing was bound on the way.
+    assert!(open_error(wrong).to_string().contains("share the address"));
+    // The failed attempts left the port free.
     drop(UdpSocket::bind(own).unwrap());
 }

@@ -1,4 +1,4 @@
-//! Virtual hosts: they reach each other, can be powered off, and are configured as asked.
+//! Tests of the fabric's connectivity, link control and configuration.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
@@ -24,7 +24,7 @@ fn receive(socket: &UdpSocket) -> (String, SocketAddr) {
     (String::from_utf8(buffer[..length].to_vec()).unwrap(), from)
 }
 
-fn everybody_reaches_everybody(family: Family) {
+fn check_full_mesh(family: Family) {
     let fabric = fabric(4, family);
     let sockets: Vec<_> = (0..4).map(|i| socket(&fabric, i)).collect();
     for from in 0..4 {
@@ -40,16 +40,16 @@ fn everybody_reaches_everybody(family: Family) {
 }
 
 #[test]
-fn everybody_reaches_everybody_over_ipv4() {
-    if privileged("everybody_reaches_everybody_over_ipv4") {
-        everybody_reaches_everybody(Family::V4);
+fn hosts_reach_each_other_over_ipv4() {
+    if privileged("hosts_reach_each_other_over_ipv4") {
+        check_full_mesh(Family::V4);
     }
 }
 
 #[test]
-fn everybody_reaches_everybody_over_ipv6() {
-    if privileged("everybody_reaches_everybody_over_ipv6") {
-        everybody_reaches_everybody(Family::V6);
+fn hosts_reach_each_other_over_ipv6() {
+    if privileged("hosts_reach_each_other_over_ipv6") {
+        check_full_mesh(Family::V6);
     }
 }
 
@@ -76,7 +76,7 @@ fn check_not_tentative(table: &str) {
     // Address, interface number, prefix length, scope, flags, interface.
     let rows: Vec<Vec<&str>> = table.lines().map(|line| line.split_whitespace().collect()).collect();
     let on_eth0: Vec<_> = rows.iter().filter(|row| row[5] == "eth0").collect();
-    // Its own and the link-local one.
+    // The configured address and the link-local one.
     assert_eq!(on_eth0.len(), 2, "{table}");
     assert!(on_eth0.iter().any(|row| row[0] == "fd760000000000000000000000000002"), "{table}");
     for row in on_eth0 {
@@ -84,7 +84,7 @@ fn check_not_tentative(table: &str) {
     }
 }
 
-/// A socket that joined `group` on a host, with its way out set and its loop off (as a carrier of L7).
+/// Opens a socket that has joined `group`, with the options that broadcast templates use (L7).
 fn multicast_socket(fabric: &Fabric, i: usize, group: IpAddr) -> UdpSocket {
     let host = fabric.host(i);
     let open = || -> std::io::Result<UdpSocket> {
@@ -106,7 +106,7 @@ fn multicast_socket(fabric: &Fabric, i: usize, group: IpAddr) -> UdpSocket {
                 socket.set_multicast_loop_v6(false)?;
                 socket.join_multicast_v6(&group, index)?;
             }
-            _ => unreachable!("one family a fabric"),
+            _ => unreachable!("a fabric has one address family"),
         }
         Ok(socket.into())
     };
@@ -115,7 +115,7 @@ fn multicast_socket(fabric: &Fabric, i: usize, group: IpAddr) -> UdpSocket {
     socket
 }
 
-fn multicast_arrives_and_leaves_without_a_peer(family: Family, group: IpAddr) {
+fn check_multicast(family: Family, group: IpAddr) {
     let fabric = fabric(3, family);
     let sockets: Vec<_> = (0..3).map(|i| multicast_socket(&fabric, i, group)).collect();
     sockets[0].send_to(b"to all", (group, PORT)).unwrap();
@@ -123,7 +123,7 @@ fn multicast_arrives_and_leaves_without_a_peer(family: Family, group: IpAddr) {
         let (text, _) = receive(other);
         assert_eq!(text, "to all");
     }
-    // With every peer powered off it still leaves the host: nobody has to answer for it (L7).
+    // Multicast needs no neighbour resolution, so it is sent even with every peer down (L7).
     for i in 1..3 {
         fabric.set_host_link(i, false).unwrap();
     }
@@ -134,48 +134,48 @@ fn multicast_arrives_and_leaves_without_a_peer(family: Family, group: IpAddr) {
 }
 
 #[test]
-fn multicast_leaves_over_ipv4() {
+fn multicast_works_over_ipv4() {
     if privileged("multicast_leaves_over_ipv4") {
-        multicast_arrives_and_leaves_without_a_peer(Family::V4, Ipv4Addr::new(239, 76, 0, 1).into());
+        check_multicast(Family::V4, Ipv4Addr::new(239, 76, 0, 1).into());
     }
 }
 
 #[test]
-fn multicast_leaves_over_ipv6() {
+fn multicast_works_over_ipv6() {
     if privileged("multicast_leaves_over_ipv6") {
         // Organization-local and link-local scope.
         for scope in [0xff18, 0xff12] {
             let group = Ipv6Addr::new(scope, 0, 0, 0, 0, 0, 0x76, 1);
-            multicast_arrives_and_leaves_without_a_peer(Family::V6, group.into());
+            check_multicast(Family::V6, group.into());
         }
     }
 }
 
 #[test]
-fn a_host_that_is_powered_off_hears_nothing() {
-    if !privileged("a_host_that_is_powered_off_hears_nothing") {
+fn powered_off_host_receives_nothing() {
+    if !privileged("powered_off_host_receives_nothing") {
         return;
     }
     let fabric = fabric(3, Family::V4);
     let [a, b, c] = [0, 1, 2].map(|i| socket(&fabric, i));
-    let say = |text: &str| {
+    let send = |text: &str| {
         for peer in [1, 2] {
             a.send_to(text.as_bytes(), (fabric.host(peer).addr(), PORT)).unwrap();
         }
     };
-    // Resolved from here on, so nothing is kept back for a neighbour that does not answer.
+    // Otherwise packets would be queued during neighbour resolution, and arrive later.
     fabric.pin_neighbours(0).unwrap();
     for round in 0..5 {
-        say(&format!("both {round}"));
+        send(&format!("both {round}"));
         assert_eq!(receive(&b).0, format!("both {round}"));
         assert_eq!(receive(&c).0, format!("both {round}"));
         fabric.set_host_link(2, false).unwrap();
-        say(&format!("one {round}"));
+        send(&format!("one {round}"));
         assert_eq!(receive(&b).0, format!("one {round}"));
         fabric.set_host_link(2, true).unwrap();
-        // What host 2 hears next is the next round, not what was said while it was off.
+        // Host 2 must not receive the packet that was sent while it was down.
     }
-    say("end");
+    send("end");
     assert_eq!(receive(&c).0, "end");
     assert!(matches!(fabric.set_host_link(3, true), Err(FabricError::Config(_))));
 }
@@ -187,8 +187,8 @@ fn neighbours_can_be_pinned_and_flushed() {
     }
     let fabric = fabric(3, Family::V4);
     let [a, b] = [0, 1].map(|i| socket(&fabric, i));
-    // Address, flags (0 unresolved, 2 known, 6 permanent) and hardware address.
-    let known = |i: usize| -> Vec<(String, String)> {
+    // Returns each neighbour's address and flags (0 unresolved, 2 resolved, 6 permanent).
+    let neighbours = |i: usize| -> Vec<(String, String)> {
         let read = || std::fs::read_to_string("/proc/thread-self/net/arp");
         let table = fabric.host(i).netns().run(read).unwrap().unwrap();
         let fields = |line: &str| line.split_whitespace().map(str::to_string).collect::<Vec<_>>();
@@ -198,8 +198,8 @@ fn neighbours_can_be_pinned_and_flushed() {
     fabric.pin_neighbours(1).unwrap();
     a.send_to(b"ping", (fabric.host(1).addr(), PORT)).unwrap();
     assert_eq!(receive(&b).0, "ping");
-    assert_eq!(known(0), [("10.76.0.2".to_string(), "0x2".to_string())]);
-    let mut pinned = known(1);
+    assert_eq!(neighbours(0), [("10.76.0.2".to_string(), "0x2".to_string())]);
+    let mut pinned = neighbours(1);
     pinned.sort();
     assert_eq!(
         pinned.iter().map(|(a, f)| (a.as_str(), f.as_str())).collect::<Vec<_>>(),
@@ -208,8 +208,8 @@ fn neighbours_can_be_pinned_and_flushed() {
     for i in 0..2 {
         fabric.flush_neighbours(i).unwrap();
     }
-    assert_eq!(known(0), []);
-    assert_eq!(known(1).len(), 2);
+    assert_eq!(neighbours(0), []);
+    assert_eq!(neighbours(1).len(), 2);
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn the_mtu_holds_on_every_link() {
     assert_eq!(too_large.raw_os_error(), Some(libc::EMSGSIZE));
 }
 
-/// Hears every frame on a port of the switch, and what the kernel says about its checksum.
+/// Sends a datagram, captures it at the switch, and returns whether its checksum is complete.
 fn checksum_is_filled_in(fabric: &Fabric, sender: &UdpSocket) -> bool {
     let open = || {
         Socket::new(
@@ -244,10 +244,10 @@ fn checksum_is_filled_in(fabric: &Fabric, sender: &UdpSocket) -> bool {
     loop {
         let mut packet = [0; 128];
         let mut control = [0u64; 16];
-        let mut part = libc::iovec { iov_base: packet.as_mut_ptr().cast(), iov_len: packet.len() };
+        let mut iov = libc::iovec { iov_base: packet.as_mut_ptr().cast(), iov_len: packet.len() };
         // SAFETY: all zero is a valid `msghdr`.
         let mut header: libc::msghdr = unsafe { std::mem::zeroed() };
-        header.msg_iov = &raw mut part;
+        header.msg_iov = &raw mut iov;
         header.msg_iovlen = 1;
         header.msg_control = control.as_mut_ptr().cast();
         header.msg_controllen = size_of_val(&control);
@@ -281,8 +281,8 @@ fn checksum_offload_can_be_switched() {
 }
 
 #[test]
-fn interfaces_have_the_queues_that_were_asked_for() {
-    if !privileged("interfaces_have_the_queues_that_were_asked_for") {
+fn interfaces_have_configured_queues() {
+    if !privileged("interfaces_have_configured_queues") {
         return;
     }
     let fabric = Fabric::new(FabricConfig { hosts: 1, queues: Some(3), ..FabricConfig::default() }).unwrap();

@@ -1,4 +1,4 @@
-//! Namespaces and fabrics: where threads and processes end up, and that nothing outlives its owner.
+//! Tests that threads and processes enter the right namespace, and that nothing outlives its fabric.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::fd::{AsFd, AsRawFd};
@@ -20,7 +20,7 @@ fn threads_and_commands_run_inside() {
     let inside = namespace.inode().unwrap();
     assert_ne!(inside, outside);
     assert_eq!(namespace.run(|| NetNs::current().unwrap().inode().unwrap()).unwrap(), inside);
-    // By path, as a child would; on a thread of its own, for there is no way back.
+    // Entering by path is irreversible, so use a separate thread.
     let path = namespace.path();
     let by_path = std::thread::spawn(move || {
         netns::enter_path(&path).unwrap();
@@ -31,13 +31,13 @@ fn threads_and_commands_run_inside() {
 
     let output = namespace.command("readlink").arg("/proc/self/ns/net").output().unwrap();
     assert_eq!(String::from_utf8(output.stdout).unwrap().trim(), format!("net:[{inside}]"));
-    // What is no network namespace is refused.
+    // Other kinds of namespace are rejected.
     assert!(netns::enter_path("/proc/self/ns/mnt".as_ref()).is_err());
 }
 
 #[test]
-fn a_panic_inside_goes_on_outside() {
-    if !privileged("a_panic_inside_goes_on_outside") {
+fn panic_propagates_to_caller() {
+    if !privileged("panic_propagates_to_caller") {
         return;
     }
     let namespace = NetNs::new().unwrap();
@@ -45,7 +45,7 @@ fn a_panic_inside_goes_on_outside() {
     assert_eq!(*caught.unwrap_err().downcast::<&str>().unwrap(), "inside");
 }
 
-/// A process that would outlive the test by far, but not keep its output open or stay for ever.
+/// Spawns a process that outlasts the test unless it is killed.
 fn sleep(namespace: &NetNs) -> Child {
     namespace.command("sleep").arg("120").stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
 }
@@ -62,7 +62,7 @@ fn a_command_dies_with_the_thread_that_started_it() {
     assert_eq!(child.0.wait().unwrap().signal(), Some(libc::SIGKILL));
 }
 
-/// Hears of every change of a link in a namespace.
+/// A netlink subscription to a namespace's link events.
 struct LinkWatch(netlink_sys::Socket);
 
 impl LinkWatch {
@@ -75,20 +75,20 @@ impl LinkWatch {
         Self(socket)
     }
 
-    /// Whether a link of this name was heard of since the last call.
-    fn heard_of(&self, name: &str) -> bool {
-        let mut heard = false;
+    /// Returns whether an event has mentioned this link since the last call.
+    fn saw_link(&self, name: &str) -> bool {
+        let mut seen = false;
         let name = [name.as_bytes(), b"\0"].concat();
         while let Ok((message, _)) = self.0.recv_from_full() {
-            heard |= message.windows(name.len()).any(|window| window == name);
+            seen |= message.windows(name.len()).any(|window| window == name);
         }
-        heard
+        seen
     }
 }
 
 #[test]
-fn nothing_is_made_in_the_namespace_of_the_caller() {
-    if !privileged("nothing_is_made_in_the_namespace_of_the_caller") {
+fn callers_namespace_is_untouched() {
+    if !privileged("callers_namespace_is_untouched") {
         return;
     }
     let own = NetNs::new().unwrap();
@@ -101,75 +101,75 @@ fn nothing_is_made_in_the_namespace_of_the_caller() {
         }
         for name in ["switch0", "port0", "port1", "eth0"] {
             assert!(!names(&own).iter().any(|n| n == name), "{name} in the namespace of the caller");
-            assert!(!watch.heard_of(name), "{name} was in the namespace of the caller for a moment");
+            assert!(!watch.saw_link(name), "{name} was in the namespace of the caller for a moment");
         }
-        // The watch would have seen it.
+        // Check that the watch does receive events.
         let watch = LinkWatch::new(fabric.switch());
         fabric.set_host_link(1, false).unwrap();
-        assert!(watch.heard_of(&fabric.port_name(1)));
+        assert!(watch.saw_link(&fabric.port_name(1)));
     })
     .unwrap();
 }
 
 const PLUG: &str = "plug";
 
-/// Puts a cable between the switch and another namespace, which thereby sees when the switch is gone.
-fn plug_into(fabric: &Fabric, witness: &NetNs) {
+/// Connects `observer` to the switch by a veth pair, which disappears together with the switch.
+fn plug_into(fabric: &Fabric, observer: &NetNs) {
     let plug = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
         runtime.block_on(async {
             let (connection, handle, _) = rtnetlink::new_connection().unwrap();
             tokio::spawn(connection);
-            let cable = rtnetlink::LinkVeth::new(PLUG, "socket").setns_by_fd(witness.as_fd().as_raw_fd());
-            handle.link().add(cable.build()).execute().await.unwrap();
+            let veth = rtnetlink::LinkVeth::new(PLUG, "socket").setns_by_fd(observer.as_fd().as_raw_fd());
+            handle.link().add(veth.build()).execute().await.unwrap();
         });
     };
     fabric.switch().run(plug).unwrap();
-    assert!(has_interface(witness, PLUG));
+    assert!(has_interface(observer, PLUG));
 }
 
 #[test]
-fn after_drop_the_kernel_removes_it() {
-    if !privileged("after_drop_the_kernel_removes_it") {
+fn drop_removes_the_switch() {
+    if !privileged("drop_removes_the_switch") {
         return;
     }
-    let witness = NetNs::new().unwrap();
+    let observer = NetNs::new().unwrap();
     let fabric = fabric(3, Family::V4);
-    plug_into(&fabric, &witness);
+    plug_into(&fabric, &observer);
     drop(fabric);
-    wait_until("the switch goes", || !has_interface(&witness, PLUG));
+    wait_until("the switch is removed", || !has_interface(&observer, PLUG));
 }
 
 #[test]
-fn a_straggler_is_cut_off() {
-    if !privileged("a_straggler_is_cut_off") {
+fn leaked_namespace_loses_its_link() {
+    if !privileged("leaked_namespace_loses_its_link") {
         return;
     }
     let fabric = fabric(2, Family::V4);
     // Keeps its namespace alive, as a process in it would.
-    let straggler = NetNs::open(&fabric.host(0).netns().path()).unwrap();
-    assert!(has_interface(&straggler, "eth0"));
+    let leaked = NetNs::open(&fabric.host(0).netns().path()).unwrap();
+    assert!(has_interface(&leaked, "eth0"));
     drop(fabric);
-    wait_until("the cable goes", || !has_interface(&straggler, "eth0"));
+    wait_until("the link is removed", || !has_interface(&leaked, "eth0"));
 }
 
-const WITNESS: &str = "ELECTRODE_TEST_WITNESS";
+const OBSERVER: &str = "ELECTRODE_TEST_OBSERVER";
 const READY: &str = "READY ";
 
 /// Not a test: the process that `sigkill_leaves_nothing` kills.
 #[test]
 #[ignore = "started by sigkill_leaves_nothing"]
 fn child_with_a_fabric() {
-    let Some(witness) = std::env::var_os(WITNESS) else { return };
+    let Some(observer) = std::env::var_os(OBSERVER) else { return };
     let fabric = fabric(3, Family::V4);
-    plug_into(&fabric, &NetNs::open(witness.as_ref()).unwrap());
-    let mut inmate = sleep(fabric.host(0).netns());
-    println!("{READY}{}", inmate.id());
+    plug_into(&fabric, &NetNs::open(observer.as_ref()).unwrap());
+    let mut sleeper = sleep(fabric.host(0).netns());
+    println!("{READY}{}", sleeper.id());
     std::io::stdout().flush().unwrap();
-    // Ends, too, when the test that started it dies.
+    // End of input means that the parent test has died.
     std::io::stdin().read_to_end(&mut Vec::new()).unwrap();
-    inmate.kill().unwrap();
-    inmate.wait().unwrap();
+    sleeper.kill().unwrap();
+    sleeper.wait().unwrap();
 }
 
 struct KillOnDrop(Child);
@@ -184,7 +184,7 @@ impl Drop for KillOnDrop {
 
 fn is_running(pid: u32) -> bool {
     let Ok(stat) = std::fs::read_to_string(format!("/proc/{pid}/stat")) else { return false };
-    // The state follows the name, which is in parentheses. A zombie has let go of everything.
+    // The state follows the name, which is in parentheses. A zombie holds no namespace.
     let (_, rest) = stat.rsplit_once(") ").unwrap();
     !rest.starts_with(['Z', 'X'])
 }
@@ -194,25 +194,25 @@ fn sigkill_leaves_nothing() {
     if !privileged("sigkill_leaves_nothing") {
         return;
     }
-    let witness = NetNs::new().unwrap();
+    let observer = NetNs::new().unwrap();
     let child = Command::new(std::env::current_exe().unwrap())
         .args(electrode_testkit::only("fabric_lifetime::child_with_a_fabric"))
-        .env(WITNESS, witness.path())
+        .env(OBSERVER, observer.path())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
     let mut child = KillOnDrop(child);
     let lines = BufReader::new(child.0.stdout.take().unwrap()).lines();
-    let inmate = lines
+    let sleeper = lines
         .map(|line| line.unwrap())
         .find_map(|line| line.split_once(READY).map(|(_, pid)| pid.trim().parse::<u32>().unwrap()))
         .expect("the child has its fabric");
-    assert!(has_interface(&witness, PLUG));
-    assert!(is_running(inmate));
+    assert!(has_interface(&observer, PLUG));
+    assert!(is_running(sleeper));
 
     child.0.kill().unwrap();
     assert_eq!(child.0.wait().unwrap().signal(), Some(libc::SIGKILL));
-    wait_until("the process in host 0 dies", || !is_running(inmate));
-    wait_until("the switch goes", || !has_interface(&witness, PLUG));
+    wait_until("the process in host 0 dies", || !is_running(sleeper));
+    wait_until("the switch is removed", || !has_interface(&observer, PLUG));
 }

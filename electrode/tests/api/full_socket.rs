@@ -1,5 +1,4 @@
-//! A follower that does not poll until its socket buffer overflows: what was dropped is sent again, nothing is
-//! lost, nothing hangs. Sockets on loopback, no privileges.
+//! Tests recovery from an overflow of a follower's socket buffer.
 
 use std::net::{SocketAddr, UdpSocket};
 
@@ -7,10 +6,10 @@ use electrode::config::{Backend, EndpointConfig, UdpSend};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::{Endpoint, Event, Round};
 
-/// More small datagrams than the largest buffer that the endpoint asks for holds.
+/// Enough datagrams to overflow the largest socket buffer that an endpoint requests.
 const OPS: u64 = 40_000;
-/// Sent again at once: far less than the buffer holds.
-const AGAIN: u64 = 1_000;
+/// Small enough to fit in the buffer.
+const RESEND_BATCH: u64 = 1_000;
 
 fn round(op: u64) -> Round {
     let peer = ReplicaSet::EMPTY.with(ReplicaId(1));
@@ -27,7 +26,7 @@ fn round(op: u64) -> Round {
 }
 
 #[test]
-fn an_overflowing_socket_loses_nothing_for_good() {
+fn resend_recovers_from_socket_overflow() {
     let members: Vec<SocketAddr> = {
         let free = [0; 2].map(|_| UdpSocket::bind("127.0.0.1:0").unwrap());
         free.iter().map(|socket| socket.local_addr().unwrap()).collect()
@@ -49,18 +48,18 @@ fn an_overflowing_socket_loses_nothing_for_good() {
     }
     leader.flush().unwrap();
 
-    let mut held = 0;
-    let mut done = 0;
+    let mut logged = 0;
+    let mut committed = 0;
     let mut overflowed = false;
-    for _ in 0..10 * OPS / AGAIN {
+    for _ in 0..10 * OPS / RESEND_BATCH {
         let mut arrived = 1;
         while arrived > 0 {
             arrived = follower
                 .elec_poll_message(4096, &mut |event| {
                     if let Event::Logged { first, payload, .. } = event {
-                        assert_eq!(first.0, held + 1, "in order, without a hole");
+                        assert_eq!(first.0, logged + 1, "in order, without a hole");
                         assert_eq!(payload, first.0.to_le_bytes());
-                        held = first.0;
+                        logged = first.0;
                     }
                 })
                 .unwrap();
@@ -68,19 +67,19 @@ fn an_overflowing_socket_loses_nothing_for_good() {
         leader
             .elec_poll_message(4096, &mut |event| {
                 if let Event::Quorum { last, .. } = event {
-                    done = last.0;
+                    committed = last.0;
                 }
             })
             .unwrap();
-        assert!(done <= held, "op {done} is done, and the follower holds {held}");
-        if held == OPS && done == OPS {
+        assert!(committed <= logged, "op {committed} is done, and the follower holds {logged}");
+        if logged == OPS && committed == OPS {
             break;
         }
-        overflowed |= held < OPS;
-        for op in held + 1..=OPS.min(held + AGAIN) {
+        overflowed |= logged < OPS;
+        for op in logged + 1..=OPS.min(logged + RESEND_BATCH) {
             leader.resend(&round(op), round(op).targets, &op.to_le_bytes()).unwrap();
         }
     }
-    assert!(overflowed, "the buffer held everything: the test tests nothing");
-    assert_eq!((held, done), (OPS, OPS));
+    assert!(overflowed, "the buffer never overflowed");
+    assert_eq!((logged, committed), (OPS, OPS));
 }

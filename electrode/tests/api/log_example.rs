@@ -1,4 +1,4 @@
-//! The replicated log of the examples, while packets get lost, leaders are killed and come back with nothing.
+//! Runs the replicated log example with packet loss, and with leaders that crash and restart empty.
 
 #[path = "../../examples/log/main.rs"]
 mod log;
@@ -7,7 +7,7 @@ use crate::common::privileged;
 use electrode::fabric::{Fabric, FabricConfig, FabricError};
 use electrode_testkit::by_tier;
 
-/// What a client was told is safe is in every log, once and in its order, and all logs are the same.
+/// Checks that all logs are equal, and contain every acknowledged line once and in order.
 fn check(fabric: Result<Fabric, FabricError>, seed: u64) -> String {
     let mut out = Vec::new();
     let outcome = log::run(fabric, seed, 0.1, &mut out);
@@ -16,8 +16,8 @@ fn check(fabric: Result<Fabric, FabricError>, seed: u64) -> String {
     assert_eq!(outcome.logs.len(), 3, "{text}");
     assert!(outcome.acknowledged.len() > 300, "{text}");
     for log in &outcome.logs {
-        let safe: Vec<_> = log.iter().filter(|line| outcome.acknowledged.contains(line)).collect();
-        assert!(safe.iter().copied().eq(&outcome.acknowledged), "seed {seed}: lost lines\n{text}");
+        let acknowledged: Vec<_> = log.iter().filter(|line| outcome.acknowledged.contains(line)).collect();
+        assert!(acknowledged.iter().copied().eq(&outcome.acknowledged), "seed {seed}: lost lines\n{text}");
         assert_eq!(log, &outcome.logs[0], "seed {seed}: the logs differ\n{text}");
     }
     text
@@ -37,7 +37,7 @@ fn nothing_acknowledged_is_lost_on_virtual_hosts() {
         return;
     }
     let fabric = Fabric::new(FabricConfig { hosts: 3, ..FabricConfig::default() }).unwrap();
-    // Acks get lost as well, which the endpoints send by themselves.
+    // The example drops only its own packets. Link faults also affect the endpoints' acks.
     #[cfg(feature = "ebpf")]
     let _faults = {
         use electrode::fabric::LinkFaults;

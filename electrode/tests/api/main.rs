@@ -5,6 +5,7 @@ mod common;
 
 #[cfg(feature = "tokio")]
 mod async_endpoint;
+mod busy_poll;
 mod errors;
 #[cfg(feature = "fabric")]
 mod fabric;
@@ -15,7 +16,6 @@ mod full_socket;
 mod log_example;
 mod minimum_rust;
 mod old_paths;
-mod quiet;
 #[cfg(feature = "fabric")]
 mod quorum_example;
 mod removed;

@@ -1,4 +1,4 @@
-//! The example of the crate's front page, on virtual hosts and on loopback.
+//! Runs the quorum example on virtual hosts and on loopback.
 
 #[path = "../../examples/quorum.rs"]
 mod quorum;
@@ -15,8 +15,8 @@ fn output(fabric: Result<Fabric, FabricError>) -> String {
 }
 
 #[test]
-fn one_event_on_virtual_hosts() {
-    if !privileged("one_event_on_virtual_hosts") {
+fn reaches_quorum_on_virtual_hosts() {
+    if !privileged("reaches_quorum_on_virtual_hosts") {
         return;
     }
     let text = output(Fabric::new(FabricConfig { hosts: 4, ..FabricConfig::default() }));
@@ -30,7 +30,7 @@ fn one_event_on_virtual_hosts() {
 }
 
 #[test]
-fn sockets_on_loopback_and_the_reason() {
+fn falls_back_to_udp_on_loopback() {
     let text = output(Err(FabricError::Config("not wanted here".into())));
     assert!(text.contains("cannot create virtual hosts: fabric configuration: not wanted here"), "{text}");
     assert!(text.contains("backend udp, hook none"), "{text}");

@@ -46,7 +46,7 @@ fn a_removed_member_receives_only_explicit_unicasts() {
         endpoint.broadcast_message(all, b"message").unwrap();
         endpoint.gate().freeze(&mut |_| ()).unwrap();
         endpoint.gate().follow(View(1), ReplicaId(1), op).unwrap();
-        endpoint.ask_tails(1, all).unwrap();
+        endpoint.request_tails(1, all).unwrap();
         endpoint.gate().freeze(&mut |_| ()).unwrap();
         for peer in [1, 2] {
             endpoint.send_to_member(ReplicaId(peer), b"end").unwrap();

@@ -1,5 +1,5 @@
-//! A hostile neighbour on the same bridge: it sees every frame, spoofs hardware address, IP address and port of any
-//! member, and knows everything but the key.
+//! An attacker on the same bridge. It sees every frame and can spoof any member's MAC address, IP address and
+//! port, but lacks the key.
 
 use std::net::SocketAddr;
 
@@ -13,25 +13,23 @@ use super::capture::inject;
 use super::foreign::command;
 use super::group::PORT;
 
-/// The group's key of that number.
+/// Returns the group's key with this ID.
 pub fn key(id: u32) -> Key {
     Key::new(id, std::array::from_fn(|i| (id as u8).wrapping_mul(31) + i as u8 + 1)).unwrap()
 }
 
-/// The group's keys while there is only that one.
 pub fn keys(id: u32) -> Keys {
     Keys::new(key(id))
 }
 
-/// The host that it owns, and whom it pretends to be.
 pub struct Attacker<'f> {
     fabric: &'f Fabric,
     host: usize,
 }
 
 impl<'f> Attacker<'f> {
-    /// On a host of its own. The switch does not learn from what it sends: otherwise a spoofed hardware address
-    /// alone would draw a member's packets to it, which no end of a cable can do anything about.
+    /// Disables MAC learning on the attacker's port. Otherwise a spoofed address would divert a member's
+    /// traffic, which no endpoint can prevent.
     pub fn new(fabric: &'f Fabric, host: usize) -> Self {
         command(fabric.switch(), &format!("bridge link set dev {} learning off", fabric.port_name(host)));
         Self { fabric, host }
@@ -41,7 +39,7 @@ impl<'f> Attacker<'f> {
         self.fabric.host(index)
     }
 
-    /// The frame of a datagram from one member to another, as if it came from there.
+    /// Builds a frame that appears to go from member `from` to member `to`.
     pub fn spoof(&self, from: usize, to: usize, datagram: &[u8]) -> Vec<u8> {
         let macs = [self.host(from).mac(), self.host(to).mac()];
         let [from, to] = [from, to].map(|i| SocketAddr::new(self.host(i).addr(), PORT));
@@ -52,7 +50,6 @@ impl<'f> Attacker<'f> {
         self.host(self.host).netns()
     }
 
-    /// Sends frames as they are.
     pub fn send(&self, frames: &[Vec<u8>]) {
         inject(self.netns(), "eth0", frames);
     }
@@ -64,13 +61,13 @@ impl<'f> Attacker<'f> {
     }
 }
 
-/// What somebody without the key can make of a datagram: without a tag, with a guessed one, with another group's
-/// key of the same place, and with the right tag of something else.
-pub fn forgeries(honest: &[u8]) -> Vec<Vec<u8>> {
-    let id = 2 + header(honest).key_slot() as u32;
+/// Returns forgeries of a datagram: without a tag, with guessed tags, with another key in the same slot, and
+/// with modified fields under the original tag.
+pub fn forgeries(genuine: &[u8]) -> Vec<Vec<u8>> {
+    let id = 2 + header(genuine).key_slot() as u32;
     let other = Key::new(id, [0x77; SECRET_BYTES]).unwrap();
     let retagged = |edit: &dyn Fn(&mut Header, &mut [u8])| {
-        let mut datagram = honest.to_vec();
+        let mut datagram = genuine.to_vec();
         let (header, payload) = Header::mut_from_prefix(&mut datagram).unwrap();
         edit(header, payload);
         datagram
@@ -84,13 +81,13 @@ pub fn forgeries(honest: &[u8]) -> Vec<Vec<u8>> {
         retagged(&|h, _| h.commit = (h.commit.get() + 1).into()),
     ]
     .into_iter()
-    .filter(|forged| forged != honest)
+    .filter(|forged| forged != genuine)
     .collect()
 }
 
-/// The same datagram said to be made with the other key.
-pub fn with_other_slot(honest: &[u8]) -> Vec<u8> {
-    let mut datagram = honest.to_vec();
+/// Flips the flag that selects the key slot.
+pub fn with_other_slot(genuine: &[u8]) -> Vec<u8> {
+    let mut datagram = genuine.to_vec();
     Header::mut_from_prefix(&mut datagram).unwrap().0.flags ^= FLAG_KEY_1;
     datagram
 }
@@ -99,7 +96,7 @@ pub fn header(datagram: &[u8]) -> Header {
     Header::read_from_prefix(datagram).unwrap().0
 }
 
-/// Each byte changed, one at a time, to another value that depends on where it is.
+/// Returns one copy of the datagram per byte, with a bit of that byte flipped.
 pub fn mutations(datagram: &[u8]) -> Vec<Vec<u8>> {
     let change = |at: usize| {
         let mut changed = datagram.to_vec();

@@ -9,9 +9,9 @@ use electrode::fabric::Fabric;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::wire;
 
-use super::actor::{receive, receive_all, socket};
 use super::group::{PORT, open};
 use super::hosts::{DEADLINE, wait_until};
+use super::mock_peer::{receive, receive_all, socket};
 
 /// A leader at host 0 that only broadcasts, with its gate open.
 pub fn leader(fabric: &Fabric, n: usize) -> Endpoint {
@@ -23,36 +23,33 @@ pub fn leader(fabric: &Fabric, n: usize) -> Endpoint {
     leader
 }
 
-/// Plain sockets in the places of members 1 to n - 1.
+/// Binds plain sockets to the addresses of members 1 to n - 1.
 pub fn receivers(fabric: &Fabric, n: usize) -> Vec<UdpSocket> {
     (1..n).map(|i| socket(fabric.host(i), PORT)).collect()
 }
 
-/// All members but the leader.
-pub fn everybody_but_me(n: usize) -> ReplicaSet {
+pub fn followers_of(n: usize) -> ReplicaSet {
     ReplicaSet::all(n).without(ReplicaId(0))
 }
 
-/// Sends until a carrier would reach `peers`; the first sends are unicast and resolve them.
+/// Sends a greeting by unicast, and waits until the MAC addresses of `peers` are resolved.
 pub fn resolve(leader: &mut Endpoint, peers: ReplicaSet) {
     leader.broadcast_message(peers, b"hello").unwrap();
     leader.flush().unwrap();
-    wait_until("neighbours are resolved", || leader.reached_by_carrier() == peers);
+    wait_until("neighbours are resolved", || leader.reached_by_broadcast() == peers);
 }
 
-/// The payloads of all that arrived.
 pub fn payloads(socket: &UdpSocket) -> Vec<Vec<u8>> {
     receive_all(socket).iter().map(|d| wire::parse(d).unwrap().1.to_vec()).collect()
 }
 
-/// Takes what [`resolve`] sent.
+/// Consumes the greeting that [`resolve`] sent.
 pub fn skip_greeting(receivers: &[UdpSocket]) {
     for receiver in receivers {
         assert_eq!(wire::parse(&receive(receiver, DEADLINE).unwrap().0).unwrap().1, b"hello");
     }
 }
 
-/// One counter of the programs.
-pub fn count(leader: &Endpoint, verdict: Verdict) -> u64 {
-    leader.stats().unwrap().kernel(verdict)
+pub fn count(endpoint: &Endpoint, verdict: Verdict) -> u64 {
+    endpoint.stats().unwrap().kernel(verdict)
 }

@@ -1,4 +1,4 @@
-//! Frames as they are on a virtual cable: capture and injection by AF_PACKET.
+//! Captures and injects Ethernet frames with AF_PACKET.
 
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -7,27 +7,25 @@ use std::time::{Duration, Instant};
 use electrode::fabric::NetNs;
 use electrode::model::frame::{self, Datagram};
 
-use super::actor::QUIET;
 use super::hosts::DEADLINE;
+use super::mock_peer::QUIET;
 use super::raw::{check, packet_socket, set_option};
 
 /// Which frames a capture sees.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Tap {
-    /// All, received ones before any program has seen them and sent ones after all programs have.
+    /// All frames: incoming ones before the TC programs, and outgoing ones after them.
     Wire,
-    /// Received ones of this ethertype that XDP and TC ingress have let through to the stack.
+    /// Incoming frames of this EtherType that XDP and TC ingress passed to the stack.
     Passed(u16),
 }
 
 /// A captured frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// As on the cable, but without the VLAN tag that the kernel takes out.
+    /// The frame without its VLAN tag, which the kernel strips.
     pub bytes: Vec<u8>,
-    /// That tag's VLAN.
     pub vlan: Option<u16>,
-    /// The interface sends it rather than receives it.
     pub outgoing: bool,
     /// Its checksum is still to be filled in (CHECKSUM_PARTIAL).
     pub partial: bool,
@@ -39,12 +37,10 @@ impl Frame {
         frame::parse(&self.bytes, addr).ok()
     }
 
-    /// Destination hardware address.
-    pub fn to_mac(&self) -> [u8; 6] {
+    pub fn destination_mac(&self) -> [u8; 6] {
         self.bytes[..6].try_into().unwrap()
     }
 
-    /// Addressed to a group, on the link or above it.
     pub fn is_multicast(&self) -> bool {
         self.bytes[0] & 1 == 1
     }
@@ -94,9 +90,9 @@ impl Capture {
         message.msg_control = control.as_mut_ptr().cast();
         message.msg_controllen = size_of_val(&control);
         // SAFETY: everything that the message points to lives until the call returns.
-        let got = unsafe { libc::recvmsg(self.socket.as_raw_fd(), &raw mut message, 0) };
-        check(got as libc::c_int, "recvmsg");
-        bytes.truncate(got as usize);
+        let received = unsafe { libc::recvmsg(self.socket.as_raw_fd(), &raw mut message, 0) };
+        check(received as libc::c_int, "recvmsg");
+        bytes.truncate(received as usize);
 
         // SAFETY: the kernel filled in the control message, which is checked to be the one asked for.
         let aux = unsafe {
@@ -113,24 +109,24 @@ impl Capture {
         }
     }
 
-    /// All frames, until nothing more comes for a moment.
+    /// Returns all frames, once the interface has been idle for [`QUIET`].
     pub fn frames(&self) -> Vec<Frame> {
         std::iter::from_fn(|| self.next(QUIET)).collect()
     }
 
-    /// Waits until so many frames that match have come, and returns those.
+    /// Waits for `count` matching frames.
     pub fn matching(&self, count: usize, matches: impl Fn(&Frame) -> bool) -> Vec<Frame> {
-        let since = Instant::now();
+        let started = Instant::now();
         let mut found = vec![];
         while found.len() < count {
-            assert!(since.elapsed() < DEADLINE, "{} of {count} frames: {found:?}", found.len());
+            assert!(started.elapsed() < DEADLINE, "{} of {count} frames: {found:?}", found.len());
             found.extend(self.next(QUIET).filter(&matches));
         }
         found
     }
 }
 
-/// Sends a frame as it is out of an interface.
+/// Transmits raw frames on an interface.
 pub fn inject(namespace: &NetNs, interface: &str, frames: &[Vec<u8>]) {
     namespace
         .run(|| {

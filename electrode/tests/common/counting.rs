@@ -1,4 +1,4 @@
-//! Programs of other people that count every packet they see and pass it on.
+//! Third-party programs that count every packet and pass it on.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 
@@ -7,20 +7,19 @@ use libbpf_sys::{bpf_insn, bpf_tc_hook, bpf_tc_opts};
 
 use super::foreign::{EXIT, MOV64_IMM, MOV64_REG, attach, ifindex, insn, load, owned, program_id};
 
-/// Where it sits.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum Seat {
+pub enum AttachPoint {
     TcxIngress,
     TcxEgress,
-    /// A filter on a clsact qdisc, which must be there; it stays until the interface goes.
+    /// Needs an existing clsact qdisc. The filter stays until the interface is deleted.
     ClsactIngress,
     ClsactEgress,
     XdpGeneric,
 }
 
-/// The program, and what it has counted.
-pub struct Counting {
-    pub seat: Seat,
+/// An attached counting program.
+pub struct PacketCounter {
+    pub point: AttachPoint,
     pub interface: &'static str,
     pub id: u32,
     counts: OwnedFd,
@@ -58,8 +57,8 @@ fn counts_and_returns(counts: &OwnedFd, value: i32) -> Vec<bpf_insn> {
     ]
 }
 
-impl Counting {
-    pub fn attach(namespace: &NetNs, seat: Seat, interface: &'static str) -> Self {
+impl PacketCounter {
+    pub fn attach(namespace: &NetNs, point: AttachPoint, interface: &'static str) -> Self {
         const XDP_PASS: i32 = 2;
         const TC_NEXT: i32 = -1;
         const SKB_MODE: u32 = 1 << 1;
@@ -69,26 +68,25 @@ impl Counting {
             libbpf_sys::bpf_map_create(kind, c"foreign_counts".as_ptr(), 4, 8, 1, std::ptr::null())
         };
         let counts = owned(counts, "make a map");
-        let (kind, value) = match seat {
-            Seat::XdpGeneric => (libbpf_sys::BPF_PROG_TYPE_XDP, XDP_PASS),
+        let (kind, value) = match point {
+            AttachPoint::XdpGeneric => (libbpf_sys::BPF_PROG_TYPE_XDP, XDP_PASS),
             _ => (libbpf_sys::BPF_PROG_TYPE_SCHED_CLS, TC_NEXT),
         };
         let program = load(kind, &counts_and_returns(&counts, value));
-        let put = || {
+        let install = || {
             let ifindex = ifindex(interface);
-            match seat {
-                Seat::TcxIngress => Some(attach(&program, ifindex, libbpf_sys::BPF_TCX_INGRESS, 0)),
-                Seat::TcxEgress => Some(attach(&program, ifindex, libbpf_sys::BPF_TCX_EGRESS, 0)),
-                Seat::XdpGeneric => Some(attach(&program, ifindex, libbpf_sys::BPF_XDP, SKB_MODE)),
-                Seat::ClsactIngress => filter(&program, ifindex, libbpf_sys::BPF_TC_INGRESS),
-                Seat::ClsactEgress => filter(&program, ifindex, libbpf_sys::BPF_TC_EGRESS),
+            match point {
+                AttachPoint::TcxIngress => Some(attach(&program, ifindex, libbpf_sys::BPF_TCX_INGRESS, 0)),
+                AttachPoint::TcxEgress => Some(attach(&program, ifindex, libbpf_sys::BPF_TCX_EGRESS, 0)),
+                AttachPoint::XdpGeneric => Some(attach(&program, ifindex, libbpf_sys::BPF_XDP, SKB_MODE)),
+                AttachPoint::ClsactIngress => filter(&program, ifindex, libbpf_sys::BPF_TC_INGRESS),
+                AttachPoint::ClsactEgress => filter(&program, ifindex, libbpf_sys::BPF_TC_EGRESS),
             }
         };
-        let link = namespace.run(put).unwrap();
-        Self { seat, interface, id: program_id(&program), counts, _link: link }
+        let link = namespace.run(install).unwrap();
+        Self { point, interface, id: program_id(&program), counts, _link: link }
     }
 
-    /// Packets so far.
     pub fn count(&self) -> u64 {
         let (key, mut count) = (0u32, 0u64);
         // SAFETY: key and value have the sizes that the map was made with.

@@ -1,4 +1,4 @@
-//! Other people's programs on our interfaces, in a few instructions each.
+//! Minimal third-party BPF programs that share an interface with Electrode.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -8,16 +8,15 @@ use std::process::Output;
 use electrode::fabric::NetNs;
 use libbpf_sys::bpf_insn;
 
-/// What a program does to the packets that it matches; all others go on to the next program.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum ForeignHook {
     TcxIngress,
     TcxEgress,
     Xdp,
     XdpGeneric,
 }
 
-/// A program of somebody else; dropping it takes it off.
+/// A third-party program. Dropping it detaches it.
 pub struct Foreign {
     link: OwnedFd,
     pub id: u32,
@@ -25,13 +24,13 @@ pub struct Foreign {
 
 impl Drop for Foreign {
     fn drop(&mut self) {
-        // At once, even if another test is just starting a process, which holds the descriptor for a moment.
+        // Closing would not be enough while a child that another test has just forked holds the descriptor.
         // SAFETY: takes the descriptor of a link.
         unsafe { libbpf_sys::bpf_link_detach(self.link.as_raw_fd()) };
     }
 }
 
-/// An instruction; those here that write a register write r0.
+/// Builds an instruction whose registers are both r0.
 pub(super) fn insn(code: u8, off: i16, imm: i32) -> bpf_insn {
     bpf_insn { code, off, imm, ..Default::default() }
 }
@@ -53,7 +52,7 @@ fn drops(to: SocketAddr) -> Vec<bpf_insn> {
     const TC_ACT_SHOT: i32 = 2;
     const TCX_NEXT: i32 = -1;
     let IpAddr::V4(ip) = to.ip() else { panic!("IPv4 only") };
-    // r6 = r1: there the packet loads look for the context.
+    // r6 = r1, because LD_ABS expects the context in r6.
     let mut keep_context = insn(MOV64_REG, 0, 0);
     keep_context.set_dst_reg(6);
     keep_context.set_src_reg(1);
@@ -72,7 +71,7 @@ fn drops(to: SocketAddr) -> Vec<bpf_insn> {
 
 pub(super) fn owned(fd: i32, what: &str) -> OwnedFd {
     assert!(fd >= 0, "{what}: {}", io::Error::from_raw_os_error(-fd));
-    // SAFETY: a descriptor that was just made and that nobody else owns.
+    // SAFETY: the descriptor is new and has no other owner.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
 
@@ -105,36 +104,36 @@ pub(super) fn attach(program: &OwnedFd, ifindex: u32, kind: u32, flags: u32) -> 
 
 impl Foreign {
     /// Drops datagrams to `to` at TC, behind the programs that are there already.
-    pub fn dropping(namespace: &NetNs, place: Place, to: SocketAddr) -> Self {
-        let kind = match place {
-            Place::TcxIngress => libbpf_sys::BPF_TCX_INGRESS,
-            Place::TcxEgress => libbpf_sys::BPF_TCX_EGRESS,
-            _ => panic!("{place:?} is not TC"),
+    pub fn dropping(namespace: &NetNs, hook: ForeignHook, to: SocketAddr) -> Self {
+        let kind = match hook {
+            ForeignHook::TcxIngress => libbpf_sys::BPF_TCX_INGRESS,
+            ForeignHook::TcxEgress => libbpf_sys::BPF_TCX_EGRESS,
+            _ => panic!("{hook:?} is not TC"),
         };
         let program = load(libbpf_sys::BPF_PROG_TYPE_SCHED_CLS, &drops(to));
-        Self::put(namespace, &program, kind, 0)
+        Self::install(namespace, &program, kind, 0)
     }
 
-    /// Gives everything to the stack at once, so that no program behind it has a turn.
-    pub fn ending_the_line(namespace: &NetNs) -> Self {
+    /// Passes every packet straight to the stack, so that later programs do not run.
+    pub fn ending_the_chain(namespace: &NetNs) -> Self {
         const TCX_PASS: i32 = 0;
         let program = load(libbpf_sys::BPF_PROG_TYPE_SCHED_CLS, &always(TCX_PASS));
-        Self::put(namespace, &program, libbpf_sys::BPF_TCX_INGRESS, 0)
+        Self::install(namespace, &program, libbpf_sys::BPF_TCX_INGRESS, 0)
     }
 
     /// Passes everything at XDP.
-    pub fn passing(namespace: &NetNs, place: Place) -> Self {
+    pub fn passing(namespace: &NetNs, hook: ForeignHook) -> Self {
         const XDP_PASS: i32 = 2;
-        let flags = match place {
-            Place::Xdp => 1 << 2,
-            Place::XdpGeneric => 1 << 1,
-            _ => panic!("{place:?} is not XDP"),
+        let flags = match hook {
+            ForeignHook::Xdp => 1 << 2,
+            ForeignHook::XdpGeneric => 1 << 1,
+            _ => panic!("{hook:?} is not XDP"),
         };
         let program = load(libbpf_sys::BPF_PROG_TYPE_XDP, &always(XDP_PASS));
-        Self::put(namespace, &program, libbpf_sys::BPF_XDP, flags)
+        Self::install(namespace, &program, libbpf_sys::BPF_XDP, flags)
     }
 
-    fn put(namespace: &NetNs, program: &OwnedFd, kind: u32, flags: u32) -> Self {
+    fn install(namespace: &NetNs, program: &OwnedFd, kind: u32, flags: u32) -> Self {
         let link = namespace.run(|| attach(program, ifindex("eth0"), kind, flags)).unwrap();
         Self { link, id: program_id(program) }
     }
@@ -157,9 +156,9 @@ pub(super) fn program_id(program: &OwnedFd) -> u32 {
 }
 
 /// Ids of what is on a tcx hook of eth0: programs and their links.
-fn on_tcx(place: Place) -> [Vec<u32>; 2] {
+fn on_tcx(hook: ForeignHook) -> [Vec<u32>; 2] {
     let kind =
-        if place == Place::TcxEgress { libbpf_sys::BPF_TCX_EGRESS } else { libbpf_sys::BPF_TCX_INGRESS };
+        if hook == ForeignHook::TcxEgress { libbpf_sys::BPF_TCX_EGRESS } else { libbpf_sys::BPF_TCX_INGRESS };
     let mut ids = [[0u32; 32]; 2];
     let [programs, links] = &mut ids;
     let mut opts = libbpf_sys::bpf_prog_query_opts {
@@ -178,17 +177,17 @@ fn on_tcx(place: Place) -> [Vec<u32>; 2] {
 }
 
 /// Ids of the programs on a TC hook of `eth0`, in the order in which they run; none where there is no tcx.
-pub fn tcx_programs(namespace: &NetNs, place: Place) -> Vec<u32> {
+pub fn tcx_programs(namespace: &NetNs, hook: ForeignHook) -> Vec<u32> {
     if !super::tcx() {
         return Vec::new();
     }
-    namespace.run(|| on_tcx(place)).unwrap()[0].clone()
+    namespace.run(|| on_tcx(hook)).unwrap()[0].clone()
 }
 
-/// Takes off whatever is on a tcx hook of eth0, as `bpftool link detach` does.
-pub fn detach_tcx(namespace: &NetNs, place: Place) {
-    for id in &namespace.run(|| on_tcx(place)).unwrap()[1] {
-        // SAFETY: numbers only; the descriptor is new, and `owned` checks it.
+/// Detaches all links from a tcx hook of eth0, like `bpftool link detach`.
+pub fn detach_tcx(namespace: &NetNs, hook: ForeignHook) {
+    for id in &namespace.run(|| on_tcx(hook)).unwrap()[1] {
+        // SAFETY: the call takes no pointers.
         let link = owned(unsafe { libbpf_sys::bpf_link_get_fd_by_id(*id) }, "open a link");
         // SAFETY: an open descriptor.
         assert_eq!(unsafe { libbpf_sys::bpf_link_detach(link.as_raw_fd()) }, 0);

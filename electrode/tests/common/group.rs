@@ -45,7 +45,7 @@ pub fn group(fabric: &Fabric, n: usize, adjust: impl Fn(&mut EndpointConfig)) ->
     endpoints
 }
 
-/// One op to everybody, complete with `threshold` acks.
+/// Returns a round of one op for all followers, which completes with `threshold` acks.
 pub fn round(n: usize, op: u64, commit: u64, threshold: u32) -> Round {
     let peers = ReplicaSet::all(n).without(ReplicaId(0));
     Round {
@@ -60,26 +60,26 @@ pub fn round(n: usize, op: u64, commit: u64, threshold: u32) -> Round {
     }
 }
 
-/// Member 0 has the first op committed, by everybody's vote.
+/// Broadcasts op 1 and waits until every follower has acknowledged it.
 pub fn commit(endpoints: &mut [Endpoint], payload: &[u8]) {
     let n = endpoints.len();
-    let mut seen: Vec<Seen> = (0..n).map(|_| Seen::default()).collect();
+    let mut seen: Vec<Recorder> = (0..n).map(|_| Recorder::default()).collect();
     let mut poll = |endpoints: &mut [Endpoint]| {
         for (endpoint, seen) in endpoints.iter_mut().zip(&mut seen) {
             seen.poll(endpoint);
         }
         !seen[0].quorums.is_empty()
     };
-    // The gates' leases may have run out.
+    // Polling renews the gate leases, which may have expired.
     poll(endpoints);
     endpoints[0].elec_broadcast(&round(n, 1, 0, n as u32 - 1), payload).unwrap();
-    let since = Instant::now();
+    let started = Instant::now();
     while !poll(endpoints) {
-        assert!(since.elapsed() < DEADLINE, "no quorum");
+        assert!(started.elapsed() < DEADLINE, "no quorum");
     }
 }
 
-/// What a follower was handed.
+/// A batch that a follower logged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub first: u64,
@@ -87,27 +87,26 @@ pub struct Entry {
     pub payload: Vec<u8>,
 }
 
-/// Polls and keeps what matters.
+/// Records an endpoint's events.
 #[derive(Default, Debug)]
-pub struct Seen {
+pub struct Recorder {
     pub log: Vec<Entry>,
     pub commit: u64,
     pub quorums: Vec<u64>,
     pub gaps: Vec<(u64, u64)>,
     pub messages: Vec<Vec<u8>>,
     pub misconfigured: usize,
-    /// Of these: one side has keys and the other has none.
+    /// The `misconfigured` events in which only one side has keys.
     pub keys_differ: usize,
     pub newer_views: usize,
 }
 
-impl Seen {
+impl Recorder {
     pub fn poll(&mut self, endpoint: &mut Endpoint) -> usize {
-        endpoint.elec_poll_message(1024, &mut |event| self.take(&event)).unwrap()
+        endpoint.elec_poll_message(1024, &mut |event| self.record(&event)).unwrap()
     }
 
-    /// Keeps one event.
-    pub fn take(&mut self, event: &Event<'_>) {
+    pub fn record(&mut self, event: &Event<'_>) {
         match event {
             Event::Logged { first, last, payload, .. } => {
                 self.log.push(Entry { first: first.0, last: last.0, payload: payload.to_vec() });
@@ -127,19 +126,24 @@ impl Seen {
 
     /// Polls until `done`.
     pub fn until(&mut self, endpoint: &mut Endpoint, what: &str, done: impl Fn(&Self) -> bool) {
-        let since = Instant::now();
+        let started = Instant::now();
         while !done(self) {
-            assert!(since.elapsed() < DEADLINE, "{what}: not after {DEADLINE:?}; seen {self:?}");
-            endpoint.wait(Duration::from_millis(2), electrode::endpoint::Patience::Eager).unwrap();
+            assert!(started.elapsed() < DEADLINE, "{what}: not after {DEADLINE:?}; seen {self:?}");
+            endpoint.wait(Duration::from_millis(2), electrode::endpoint::WakePolicy::Eager).unwrap();
             self.poll(endpoint);
         }
     }
 }
 
-/// Polls all members until `done` of what the leader, the first, has seen. A follower that does not look for half a second
-/// has no lease where filters are used (F2), and opening many endpoints takes longer than that on a slow machine.
-pub fn all_until(endpoints: &mut [Endpoint], seen: &mut [Seen], what: &str, done: impl Fn(&Seen) -> bool) {
-    let since = Instant::now();
+/// Polls all members until the leader's events satisfy `done`. With clsact, a follower's gate lease expires
+/// after half a second without a poll (F2), and opening many endpoints can take longer than that.
+pub fn poll_all_until(
+    endpoints: &mut [Endpoint],
+    seen: &mut [Recorder],
+    what: &str,
+    done: impl Fn(&Recorder) -> bool,
+) {
+    let started = Instant::now();
     loop {
         for (endpoint, seen) in endpoints.iter_mut().zip(seen.iter_mut()) {
             seen.poll(endpoint);
@@ -147,28 +151,27 @@ pub fn all_until(endpoints: &mut [Endpoint], seen: &mut [Seen], what: &str, done
         if done(&seen[0]) {
             return;
         }
-        assert!(since.elapsed() < DEADLINE, "{what}: not after {DEADLINE:?}; seen {:?}", seen[0]);
-        endpoints[0].wait(Duration::from_millis(2), electrode::endpoint::Patience::Eager).unwrap();
+        assert!(started.elapsed() < DEADLINE, "{what}: not after {DEADLINE:?}; seen {:?}", seen[0]);
+        endpoints[0].wait(Duration::from_millis(2), electrode::endpoint::WakePolicy::Eager).unwrap();
     }
 }
 
-/// Keys of a group.
 pub fn keys() -> Keys {
     Keys::new(Key::new(2, [7; SECRET_BYTES]).unwrap())
 }
 
-/// Member 0 broadcasts the next ops, with payloads of these lengths and in one flush, and everybody acknowledges and is handed them.
+/// Broadcasts ops with these payload lengths in one flush, and checks that every follower acknowledges and logs them.
 pub fn commit_together(endpoints: &mut [Endpoint], lengths: &[usize]) {
     let n = endpoints.len();
-    let mut seen: Vec<Seen> = (0..n).map(|_| Seen::default()).collect();
-    // The gates' leases may have run out.
-    all_until(endpoints, &mut seen, "a look", |_| true);
+    let mut seen: Vec<Recorder> = (0..n).map(|_| Recorder::default()).collect();
+    // Polling renews the gate leases, which may have expired.
+    poll_all_until(endpoints, &mut seen, "one poll", |_| true);
     let entry = |(op, bytes): (u64, &usize)| Entry { first: op, last: op, payload: vec![op as u8; *bytes] };
-    let entries: Vec<Entry> = (endpoints[1].held().0 + 1..).zip(lengths).map(entry).collect();
+    let entries: Vec<Entry> = (endpoints[1].last_op().0 + 1..).zip(lengths).map(entry).collect();
     for Entry { last, payload, .. } in &entries {
         endpoints[0].elec_broadcast(&round(n, *last, 0, n as u32 - 1), payload).unwrap();
     }
-    all_until(endpoints, &mut seen, "quorums", |leader| leader.quorums.len() == entries.len());
+    poll_all_until(endpoints, &mut seen, "quorums", |leader| leader.quorums.len() == entries.len());
     for (follower, seen) in endpoints.iter_mut().zip(&mut seen).skip(1) {
         seen.poll(follower);
         assert_eq!(seen.log, entries);

@@ -1,21 +1,20 @@
-//! What tests on virtual hosts share.
+//! Helpers for tests on virtual hosts.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use electrode::fabric::{Fabric, FabricConfig, Family, NetNs};
 
-/// Far beyond what any step takes: a test that waits this long has failed.
+/// A generous timeout, after which a test fails.
 pub const DEADLINE: Duration = Duration::from_secs(30);
 
-/// A fabric with nothing special about it.
 pub fn fabric(hosts: usize, family: Family) -> Fabric {
     Fabric::new(FabricConfig { hosts, family, ..FabricConfig::default() }).expect("a fabric")
 }
 
 /// Names of the interfaces in a namespace and the bytes that each has sent.
 pub fn interfaces(namespace: &NetNs) -> Vec<(String, u64)> {
-    // Not /sys/class/net, which belongs to whoever mounted it.
+    // /sys/class/net would show the namespace in which it was mounted.
     let table = namespace.run(|| std::fs::read_to_string("/proc/thread-self/net/dev")).unwrap().unwrap();
     let line = |line: &str| {
         let (name, counters) = line.split_once(':').unwrap();
@@ -30,16 +29,16 @@ pub fn has_interface(namespace: &NetNs, name: &str) -> bool {
     interfaces(namespace).iter().any(|(n, _)| n == name)
 }
 
-/// Waits for what the kernel or another process does in its own time.
+/// Polls `is_done`, and panics after [`DEADLINE`].
 pub fn wait_until(what: &str, is_done: impl Fn() -> bool) {
-    let since = Instant::now();
+    let started = Instant::now();
     while !is_done() {
-        assert!(since.elapsed() < DEADLINE, "{what}: not after {DEADLINE:?}");
+        assert!(started.elapsed() < DEADLINE, "{what}: not after {DEADLINE:?}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
-/// An XDP program on every port of the switch: what native XDP on the hosts' ends of the cables needs.
+/// Attaches a pass stub to every bridge port, as native XDP on veth requires.
 #[cfg(feature = "ebpf")]
 pub fn pass_stubs(fabric: &Fabric) -> Vec<electrode::PassStub> {
     let attach =
@@ -47,24 +46,24 @@ pub fn pass_stubs(fabric: &Fabric) -> Vec<electrode::PassStub> {
     fabric.switch().run(|| (0..fabric.hosts().len()).map(attach).collect()).unwrap()
 }
 
-/// CPUs that this process was given, as it started.
+/// Returns the main thread's CPU affinity.
 pub fn cpus() -> &'static [usize] {
     static CPUS: OnceLock<Vec<usize>> = OnceLock::new();
     CPUS.get_or_init(|| {
         // SAFETY: all-zero is an empty set.
         let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
         // SAFETY: room for a set, of the size that is stated. The first thread has the process's id.
-        let got =
+        let result =
             unsafe { libc::sched_getaffinity(std::process::id() as i32, size_of_val(&set), &raw mut set) };
-        assert_eq!(got, 0, "{}", std::io::Error::last_os_error());
+        assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
         // SAFETY: within the set.
         (0..libc::CPU_SETSIZE as usize).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) }).collect()
     })
 }
 
-/// Keeps this thread on the process's first CPU, its second, ...: on the only one if there is one.
-pub fn pin_to_cpu(which: usize) {
-    let cpu = cpus()[which % cpus().len()];
+/// Pins this thread to one of [`cpus`]. The index wraps around.
+pub fn pin_to_cpu(index: usize) {
+    let cpu = cpus()[index % cpus().len()];
     // SAFETY: all-zero is an empty set.
     let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
     // SAFETY: a CPU that is in the set that was read above.

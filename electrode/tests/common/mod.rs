@@ -1,10 +1,10 @@
-//! What tests that need privileges share. Each test binary compiles its own copy and uses a part of it.
+//! Helpers for privileged tests. Each test binary compiles its own copy and uses only a part.
 #![allow(dead_code)]
 
-#[cfg(feature = "fabric")]
-pub mod actor;
 #[cfg(all(feature = "fabric", feature = "ebpf"))]
 pub mod attacker;
+#[cfg(all(feature = "fabric", feature = "ebpf"))]
+pub mod bpf_objects;
 #[cfg(feature = "fabric")]
 pub mod broadcaster;
 #[cfg(feature = "fabric")]
@@ -14,18 +14,18 @@ pub mod counting;
 #[cfg(all(feature = "fabric", feature = "ebpf"))]
 pub mod foreign;
 #[cfg(feature = "fabric")]
+pub mod foreign_frames;
+#[cfg(feature = "fabric")]
 pub mod group;
 #[cfg(feature = "fabric")]
 pub mod hosts;
 #[cfg(all(feature = "fabric", feature = "ebpf"))]
-pub mod memory;
+pub mod map_snapshot;
+#[cfg(feature = "fabric")]
+pub mod mock_peer;
 pub mod raw;
 #[cfg(feature = "fabric")]
-pub mod strangers;
-#[cfg(feature = "fabric")]
 pub mod stress;
-#[cfg(all(feature = "fabric", feature = "ebpf"))]
-pub mod traces;
 #[cfg(all(feature = "fabric", feature = "ebpf"))]
 pub mod victim;
 #[cfg(all(feature = "fabric", feature = "ebpf"))]
@@ -37,7 +37,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use electrode::config::TcMechanism;
 pub use electrode_testkit::skip;
 
-/// Ends the threads that look at it, however the test ends: a scope waits for them.
+/// Sets a stop flag even if the test panics, so that `thread::scope` does not wait forever.
 pub struct StopOnDrop<'a>(pub &'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {

@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
-/// What a call returned, unless it failed: then the test does.
+/// Returns a system call's result, or panics with `errno`.
 #[track_caller]
 pub fn check(result: libc::c_int, what: &str) -> libc::c_int {
     assert!(result >= 0, "{what}: {}", io::Error::last_os_error());

@@ -1,4 +1,4 @@
-//! What tests that keep CPUs busy share: pauses and buffers, and CPUs that append to one log.
+//! Helpers for stress tests in which several CPUs append to one log.
 
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
@@ -6,15 +6,15 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use super::actor::Actor;
+use super::mock_peer::MockPeer;
 use super::raw::set_option;
 
-/// Room for everything that comes while nobody looks.
+/// Avoids drops while the reader is descheduled.
 pub fn grow_receive_buffer(socket: &UdpSocket) {
     set_option(socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, 64 << 20);
 }
 
-/// Uneven pauses, the same in every run.
+/// Returns pseudo-random pauses that are the same in every run.
 pub fn pauses() -> impl Iterator<Item = Duration> {
     let mut state = 1u64;
     std::iter::repeat_with(move || {
@@ -23,27 +23,26 @@ pub fn pauses() -> impl Iterator<Item = Duration> {
     })
 }
 
-/// Keeps the CPU.
 pub fn spin(time: Duration) {
-    let since = Instant::now();
-    while since.elapsed() < time {
+    let started = Instant::now();
+    while started.elapsed() < time {
         std::hint::spin_loop();
     }
 }
 
-/// Ops that a sender runs ahead of what is acknowledged before it starts again from there.
-const AHEAD: u64 = 64;
+/// How far a sender runs ahead of the acknowledged op before it goes back.
+const WINDOW: u64 = 64;
 
-/// Where the senders of a log are, and how far it is acknowledged. Each opening of the log has a view of its own.
+/// The follower's progress, shared by all senders. Tests use a new view each time they open the gate.
 #[derive(Default)]
-pub struct Front {
+pub struct Progress {
     /// The view to prepare in and the last op that is acknowledged in it, in one word.
     word: AtomicU64,
     /// Highest op acknowledged in each view.
     acked: Mutex<BTreeMap<u64, u64>>,
 }
 
-/// What a sender does next.
+/// The Prepare to send next.
 pub struct Next {
     pub view: u64,
     /// The last op that is acknowledged.
@@ -51,40 +50,40 @@ pub struct Next {
     pub op: u64,
 }
 
-impl Front {
+impl Progress {
     const OP_BITS: u32 = 40;
 
-    /// The log was opened.
+    /// Records that the gate was opened in `view` with its tail at `op`.
     pub fn set(&self, view: u64, op: u64) {
         self.word.store(view << Self::OP_BITS | op, Ordering::SeqCst);
     }
 
-    /// What comes after `last`, the view and op that a sender sent last.
-    pub fn after(&self, last: &mut (u64, u64)) -> Next {
+    /// Advances `last`, which is the view and op of the sender's previous Prepare.
+    pub fn advance(&self, last: &mut (u64, u64)) -> Next {
         let word = self.word.load(Ordering::SeqCst);
         let (view, acked) = (word >> Self::OP_BITS, word & ((1 << Self::OP_BITS) - 1));
-        let ahead = last.0 == view && (acked..acked + AHEAD).contains(&last.1);
+        let ahead = last.0 == view && (acked..acked + WINDOW).contains(&last.1);
         let op = if ahead { last.1 + 1 } else { acked + 1 };
         *last = (view, op);
         Next { view, acked, op }
     }
 
-    fn note(&self, view: u64, op: u64) {
+    fn record_ack(&self, view: u64, op: u64) {
         let mut acked = self.acked.lock().unwrap();
         let highest = acked.entry(view).or_default();
         *highest = op.max(*highest);
-        // An ack of an older view moves nothing.
-        let ours = |word: &u64| word >> Self::OP_BITS == view;
-        let raise = |word| ours(&word).then(|| word.max(view << Self::OP_BITS | op));
+        // Ignore acks of older views.
+        let is_current = |word: &u64| word >> Self::OP_BITS == view;
+        let raise = |word| is_current(&word).then(|| word.max(view << Self::OP_BITS | op));
         let _ = self.word.fetch_update(Ordering::SeqCst, Ordering::SeqCst, raise);
     }
 
-    /// Notes every ack that reaches the leader, also those that are under way when the senders stop.
-    pub fn listen(&self, leader: &Actor, stop: &AtomicBool) {
+    /// Records all acks until `stop`, including those that are still in flight then.
+    pub fn collect_acks(&self, leader: &MockPeer, stop: &AtomicBool) {
         loop {
             let stopped = stop.load(Ordering::SeqCst);
             while let Some(ack) = leader.next_ack(Duration::from_millis(20)) {
-                self.note(ack.view().0, ack.last().0);
+                self.record_ack(ack.view().0, ack.last().0);
             }
             if stopped {
                 return;
@@ -98,7 +97,7 @@ impl Front {
     }
 }
 
-/// A payload that shows by itself whether it belongs to this op and comes from one packet alone.
+/// Returns a self-describing payload, which reveals a misplaced or torn write.
 pub fn unique_payload(view: u64, op: u64, packet: u64) -> Vec<u8> {
     let mut payload = [view.to_le_bytes(), op.to_le_bytes(), packet.to_le_bytes()].concat();
     payload.resize(24 + (packet as usize * 53) % 1300, packet as u8);

@@ -1,4 +1,4 @@
-//! An endpoint in a process of its own, which is killed.
+//! Runs an endpoint in a child process, so that tests can kill it.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ use electrode::types::{OpNumber, ReplicaId, View};
 
 use super::group::members;
 
-/// How its programs are attached.
+/// How an endpoint's programs are attached.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Attachment {
     Tcx,
@@ -25,13 +25,13 @@ pub enum Attachment {
 pub const ATTACHMENTS: [Attachment; 4] =
     [Attachment::Tcx, Attachment::Clsact, Attachment::Xdp, Attachment::XdpGeneric];
 
-/// Those that this kernel has.
+/// Returns the attachments that this kernel supports.
 pub fn attachments() -> Vec<Attachment> {
     ATTACHMENTS.into_iter().filter(|a| super::tcx() || *a != Attachment::Tcx).collect()
 }
 
 impl Attachment {
-    /// Whether it takes filters on a clsact qdisc, and so a guard: what leaves meets one wherever there is no tcx.
+    /// Clsact filters need a guard. Without tcx, the egress program is always such a filter.
     pub fn has_guard(self) -> bool {
         self == Self::Clsact || !super::tcx()
     }
@@ -57,18 +57,18 @@ const MEMBERS: &str = "ELECTRODE_TEST_MEMBERS";
 const ME: &str = "ELECTRODE_TEST_ME";
 const READY: &str = "READY";
 
-/// The process that is killed; the test binary calls this in a test named `child_with_an_endpoint` that is ignored.
+/// The child's main function, called by the ignored test `child_with_an_endpoint`.
 pub fn run() {
     let Some(path) = std::env::var_os(NETNS) else { return };
-    let said = |name| std::env::var(name).unwrap();
-    let attachment = ATTACHMENTS.into_iter().find(|a| format!("{a:?}") == said(ATTACHMENT)).unwrap();
-    let list = said(MEMBERS).split(',').map(|m| m.parse().unwrap()).collect();
+    let env = |name| std::env::var(name).unwrap();
+    let attachment = ATTACHMENTS.into_iter().find(|a| format!("{a:?}") == env(ATTACHMENT)).unwrap();
+    let list = env(MEMBERS).split(',').map(|m| m.parse().unwrap()).collect();
     netns::enter_path(path.as_ref()).unwrap();
-    let mut endpoint = Endpoint::open(config(list, said(ME).parse().unwrap(), attachment)).unwrap();
+    let mut endpoint = Endpoint::open(config(list, env(ME).parse().unwrap(), attachment)).unwrap();
     endpoint.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
     println!("{READY}");
     std::io::stdout().flush().unwrap();
-    // Until it is killed, or the test that started it is gone.
+    // Exit if the parent test dies.
     std::thread::spawn(|| {
         std::io::stdin().read_to_end(&mut Vec::new()).unwrap();
         std::process::exit(0);
@@ -79,7 +79,7 @@ pub fn run() {
     }
 }
 
-/// That process, with its gate open.
+/// The child process, which follows member 0.
 pub struct Victim(Child);
 
 impl Victim {
@@ -106,15 +106,14 @@ impl Victim {
         self.0.id()
     }
 
-    /// Kills its guards first, so that nobody removes what it leaves. It must have one: only with filters it does.
+    /// Kills the child's guards, so that its filters are left behind. Panics if it has none.
     pub fn kill_guards(&self) {
         let guards = guards_of(self.pid());
         assert!(!guards.is_empty(), "there is no guard that could be killed");
         for guard in guards {
-            // SAFETY: numbers; a child of a process that we started and that has not waited for it.
+            // SAFETY: the call takes no pointers. The PID cannot be reused, because the guard's parent has not reaped it.
             assert_eq!(unsafe { libc::kill(guard as i32, libc::SIGKILL) }, 0);
-            // It is a zombie from when on it does nothing more.
-            super::hosts::wait_until("the guard's end", || !guards_of(self.pid()).contains(&guard));
+            super::hosts::wait_until("the guard exits", || !guards_of(self.pid()).contains(&guard));
         }
     }
 
@@ -132,17 +131,16 @@ impl Drop for Victim {
     }
 }
 
-/// The living guards of a process: its children of that name.
+/// Returns the running guards of a process.
 pub fn guards_of(pid: u32) -> Vec<u32> {
     guards(pid, false)
 }
 
-/// The same, and those that have ended and were not waited for.
-pub fn guards_even_dead(pid: u32) -> Vec<u32> {
+pub fn guards_including_zombies(pid: u32) -> Vec<u32> {
     guards(pid, true)
 }
 
-fn guards(pid: u32, even_dead: bool) -> Vec<u32> {
+fn guards(pid: u32, include_zombies: bool) -> Vec<u32> {
     let processes = std::fs::read_dir("/proc").unwrap().filter_map(Result::ok);
     let ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
     let is_guard = |id: &u32| {
@@ -151,7 +149,7 @@ fn guards(pid: u32, even_dead: bool) -> Vec<u32> {
         let Some((name, rest)) = stat.rsplit_once(") ") else { return false };
         let mut rest = rest.split(' ');
         let (state, parent) = (rest.next(), rest.next());
-        let counts = even_dead || state != Some("Z");
+        let counts = include_zombies || state != Some("Z");
         name.ends_with("(elec-guard") && counts && parent == Some(&pid.to_string())
     };
     ids.filter(is_guard).collect()

@@ -1,5 +1,4 @@
-//! Datagrams sent from memory that the sender can write to while they travel (MSG_ZEROCOPY): a virtual cable copies
-//! nothing, so a TC program on the same machine looks at the sender's own pages.
+//! Sends datagrams with MSG_ZEROCOPY. veth does not copy them, so the sender can modify a packet while a TC program reads it.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -10,10 +9,9 @@ use socket2::SockAddr;
 
 use super::raw::set_option;
 
-/// Words of a buffer, more than a datagram has.
+/// Enough for any datagram.
 const WORDS: usize = 256;
 
-/// Memory that is sent from.
 #[repr(align(4096))]
 pub struct Buffer([AtomicU64; WORDS]);
 
@@ -22,7 +20,7 @@ impl Buffer {
         Box::new(Self(std::array::from_fn(|_| AtomicU64::new(0))))
     }
 
-    /// Puts a datagram into it, but for one word, which is somebody else's meanwhile.
+    /// Copies a datagram into the buffer, skipping the word that another thread is modifying.
     pub fn put(&self, datagram: &[u8], except: usize) {
         for (i, bytes) in datagram.chunks(8).enumerate().filter(|(i, _)| *i != except) {
             let mut word = [0; 8];
@@ -35,7 +33,7 @@ impl Buffer {
         &self.0[index]
     }
 
-    /// Sends its first bytes, without a copy.
+    /// Sends the first `bytes` bytes without copying.
     pub fn send(&self, socket: &UdpSocket, to: SocketAddr, bytes: usize) {
         assert!(bytes <= size_of::<Self>());
         let to = SockAddr::from(to);
@@ -54,7 +52,6 @@ impl Buffer {
     }
 }
 
-/// Lets a socket send so.
 pub fn enable(socket: &UdpSocket) {
     set_option(socket, libc::SOL_SOCKET, libc::SO_ZEROCOPY, 1);
 }

@@ -1,12 +1,10 @@
-//! One send, a copy a peer (L7): who gets one, and who is known to have missed it.
+//! Tests of the broadcast offload (L7): every target gets one copy, and failed copies are reported.
 
 use std::net::SocketAddr;
 
-use crate::common::broadcaster::{
-    count, everybody_but_me, leader, payloads, receivers, resolve, skip_greeting,
-};
-use crate::common::foreign::{Foreign, Place, clsact_drop, command};
-use crate::common::group::{PORT, Seen, all_until, group, members, round};
+use crate::common::broadcaster::{count, followers_of, leader, payloads, receivers, resolve, skip_greeting};
+use crate::common::foreign::{Foreign, ForeignHook, clsact_drop, command};
+use crate::common::group::{PORT, Recorder, group, members, poll_all_until, round};
 use crate::common::hosts::fabric;
 use crate::common::{has_tcx, privileged};
 use electrode::abi::Verdict;
@@ -15,7 +13,7 @@ use electrode::fabric::{Fabric, Family};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 use electrode::{Endpoint, Round};
 
-/// One op to `targets` by `elec_broadcast`, which remembers who missed it.
+/// Uses `elec_broadcast`, because only rounds record the peers that missed their copy.
 fn send_round(leader: &mut Endpoint, n: usize, op: u64, targets: ReplicaSet) -> Round {
     let round = Round { targets, ..round(n, op, 0, 1) };
     leader.elec_broadcast(&round, &op.to_le_bytes()).unwrap();
@@ -28,16 +26,16 @@ fn every_subset(family: Family) {
     let fabric = fabric(N, family);
     let mut leader = leader(&fabric, N);
     let receivers = receivers(&fabric, N);
-    resolve(&mut leader, everybody_but_me(N));
+    resolve(&mut leader, followers_of(N));
     skip_greeting(&receivers);
     let copies_before = count(&leader, Verdict::CloneSent);
-    let (mut carriers, mut copies) = (0, 0);
-    // The sender's own bit asks for nothing.
+    let (mut templates, mut copies) = (0, 0);
+    // The sender's own bit is ignored.
     for mask in 0..1u32 << N {
         leader.broadcast_message(ReplicaSet::from_mask(mask), &mask.to_le_bytes()).unwrap();
         let peers = (mask & !1).count_ones();
         if peers > 1 {
-            (carriers, copies) = (carriers + 1, copies + u64::from(peers));
+            (templates, copies) = (templates + 1, copies + u64::from(peers));
         }
     }
     leader.flush().unwrap();
@@ -45,14 +43,14 @@ fn every_subset(family: Family) {
         let wanted: Vec<_> = (0..1u32 << N).filter(|m| m >> i & 1 == 1).map(|m| m.to_le_bytes()).collect();
         assert_eq!(payloads(receiver), wanted, "member {i}");
     }
-    assert_eq!(count(&leader, Verdict::Carrier), carriers);
+    assert_eq!(count(&leader, Verdict::Carrier), templates);
     assert_eq!(count(&leader, Verdict::CloneSent) - copies_before, copies);
     assert_eq!(leader.stats().unwrap().socket.send_failed, 0);
 }
 
 #[test]
-fn carriers_that_never_meet_the_program_are_noticed() {
-    if !privileged("carriers_that_never_meet_the_program_are_noticed") {
+fn lost_templates_are_detected() {
+    if !privileged("lost_templates_are_detected") {
         return;
     }
     let fabric = fabric(3, Family::V4);
@@ -61,10 +59,10 @@ fn carriers_that_never_meet_the_program_are_noticed() {
         c.backend = Backend::Ebpf;
         c.tc = electrode::config::TcMechanism::Clsact;
     });
-    let mut seen = Seen::default();
+    let mut seen = Recorder::default();
     endpoints[0].elec_broadcast(&round(3, 1, 0, 2), b"1").unwrap();
-    let mut others: Vec<_> = (0..2).map(|_| Seen::default()).collect();
-    let step = |endpoints: &mut Vec<Endpoint>, seen: &mut Seen, others: &mut Vec<Seen>, last: u64| {
+    let mut others: Vec<_> = (0..2).map(|_| Recorder::default()).collect();
+    let step = |endpoints: &mut Vec<Endpoint>, seen: &mut Recorder, others: &mut Vec<Recorder>, last: u64| {
         wait_until_mut("quorum", || {
             seen.poll(&mut endpoints[0]);
             for (endpoint, seen) in endpoints[1..].iter_mut().zip(others.iter_mut()) {
@@ -75,7 +73,7 @@ fn carriers_that_never_meet_the_program_are_noticed() {
     };
     step(&mut endpoints, &mut seen, &mut others, 1);
     assert_eq!(endpoints[0].stats().unwrap().carriers_lost, 0);
-    // Somebody removes the qdisc, and both programs of the leader with it.
+    // Deleting the qdisc detaches both of the leader's programs.
     command(fabric.host(0).netns(), "tc qdisc del dev eth0 clsact");
     for op in 2..=4 {
         endpoints[0].elec_broadcast(&round(3, op, 0, 2), b"x").unwrap();
@@ -86,16 +84,16 @@ fn carriers_that_never_meet_the_program_are_noticed() {
         let peers = ReplicaSet::all(3).without(ReplicaId(0));
         endpoints[0].resend(&round(3, op, 0, 2), peers, b"x").unwrap();
     }
-    // From here on single copies.
+    // From here on, the leader falls back to unicast.
     endpoints[0].elec_broadcast(&round(3, 5, 0, 2), b"5").unwrap();
     step(&mut endpoints, &mut seen, &mut others, 5);
     assert_eq!(endpoints[0].stats().unwrap().carriers_lost, 3);
 }
 
 fn wait_until_mut(what: &str, mut is_done: impl FnMut() -> bool) {
-    let since = std::time::Instant::now();
+    let started = std::time::Instant::now();
     while !is_done() {
-        assert!(since.elapsed() < crate::common::hosts::DEADLINE, "{what}");
+        assert!(started.elapsed() < crate::common::hosts::DEADLINE, "{what}");
     }
 }
 
@@ -113,13 +111,13 @@ fn every_subset_of_targets_over_ipv6() {
     }
 }
 
-/// What is known of a copy that did not leave.
+/// Checks that a dropped copy is counted and reported by `take_missed`.
 fn failed_clone(block: impl Fn(&Fabric, SocketAddr) -> Option<Foreign>, unblock: impl Fn(&Fabric)) {
     const N: usize = 5;
     let fabric = fabric(N, Family::V4);
     let mut leader = leader(&fabric, N);
     let receivers = receivers(&fabric, N);
-    let peers = everybody_but_me(N);
+    let peers = followers_of(N);
     resolve(&mut leader, peers);
     skip_greeting(&receivers);
 
@@ -128,9 +126,8 @@ fn failed_clone(block: impl Fn(&Fabric, SocketAddr) -> Option<Foreign>, unblock:
     let round = send_round(&mut leader, N, 1, peers);
     let missed = ReplicaSet::EMPTY.with(ReplicaId(2));
     assert_eq!(leader.take_missed(OpNumber(1)), missed);
-    assert_eq!(leader.take_missed(OpNumber(1)), ReplicaSet::EMPTY, "told once");
+    assert_eq!(leader.take_missed(OpNumber(1)), ReplicaSet::EMPTY, "reported only once");
     assert_eq!((count(&leader, Verdict::CloneFailed), count(&leader, Verdict::CloneSent)), (1, 3));
-    // A round that nobody missed says so.
     send_round(&mut leader, N, 2, peers.without(ReplicaId(2)));
     assert_eq!(leader.take_missed(OpNumber(2)), ReplicaSet::EMPTY);
 
@@ -145,24 +142,25 @@ fn failed_clone(block: impl Fn(&Fabric, SocketAddr) -> Option<Foreign>, unblock:
 }
 
 #[test]
-fn a_copy_dropped_by_anothers_tcx_program_is_counted_and_told() {
-    if !privileged("a_copy_dropped_by_anothers_tcx_program_is_counted_and_told")
-        || !has_tcx("a_copy_dropped_by_anothers_tcx_program_is_counted_and_told")
+fn copy_dropped_by_foreign_tcx_program_is_reported() {
+    if !privileged("copy_dropped_by_foreign_tcx_program_is_reported")
+        || !has_tcx("copy_dropped_by_foreign_tcx_program_is_reported")
     {
         return;
     }
-    let block = |f: &Fabric, victim| Some(Foreign::dropping(f.host(0).netns(), Place::TcxEgress, victim));
+    let block =
+        |f: &Fabric, victim| Some(Foreign::dropping(f.host(0).netns(), ForeignHook::TcxEgress, victim));
     failed_clone(block, |_| ());
 }
 
 #[test]
-fn a_copy_dropped_by_anothers_clsact_filter_is_counted_and_told() {
-    if !privileged("a_copy_dropped_by_anothers_clsact_filter_is_counted_and_told")
-        || !has_tcx("a_copy_dropped_by_anothers_clsact_filter_is_counted_and_told")
+fn copy_dropped_by_foreign_clsact_filter_is_reported() {
+    if !privileged("copy_dropped_by_foreign_clsact_filter_is_reported")
+        || !has_tcx("copy_dropped_by_foreign_clsact_filter_is_reported")
     {
         return;
     }
-    // Before tcx the filter would be one of a line with ours, which may let the copy pass first.
+    // Without tcx, this filter would share a chain with ours, which might accept the copy first.
     let block = |f: &Fabric, victim| {
         command(f.host(0).netns(), "tc qdisc add dev eth0 clsact");
         clsact_drop(f.host(0).netns(), "egress", victim);
@@ -182,22 +180,22 @@ fn thirty_two_members() {
         c.backend = Backend::Ebpf;
         (c.log_slots, c.quorum_window) = (16, 16);
     });
-    let peers = everybody_but_me(N);
+    let peers = followers_of(N);
     resolve(&mut endpoints[0], peers);
-    let mut seen: Vec<_> = (0..N).map(|_| Seen::default()).collect();
-    all_until(&mut endpoints, &mut seen, "leases", |_| true);
+    let mut seen: Vec<_> = (0..N).map(|_| Recorder::default()).collect();
+    poll_all_until(&mut endpoints, &mut seen, "leases", |_| true);
     for op in 1..=3 {
         endpoints[0].elec_broadcast(&round(N, op, 0, N as u32 - 1), &op.to_le_bytes()).unwrap();
-        all_until(&mut endpoints, &mut seen, "a quorum of all 31", |s| s.quorums.last() == Some(&op));
+        poll_all_until(&mut endpoints, &mut seen, "a quorum of all 31", |s| s.quorums.last() == Some(&op));
     }
-    // One in half a second goes to each by itself, to see whether anybody is refused.
+    // Every half second, one broadcast is sent by unicast to detect send errors.
     let clones = count(&endpoints[0], Verdict::CloneSent);
     assert!(clones > 0 && clones.is_multiple_of(31), "{clones}");
     assert!(count(&endpoints[0], Verdict::DropVote) > 0, "{:?}", endpoints[0].stats());
     for (follower, seen) in endpoints[1..].iter_mut().zip(&mut seen[1..]) {
         seen.poll(follower);
         assert_eq!(seen.log.iter().map(|e| e.first).collect::<Vec<_>>(), [1, 2, 3]);
-        // What a lease that ran out meanwhile did not let through is the socket's.
+        // If the gate lease expired meanwhile, the Prepare took the slow path.
         assert_eq!(count(follower, Verdict::TxAck) + count(follower, Verdict::PassLease), 3);
     }
 }
@@ -210,18 +208,18 @@ fn members_with_different_ports() {
     const N: usize = 5;
     for family in [Family::V4, Family::V6] {
         let fabric = fabric(N, family);
-        // Some alike, some not: between copies the port changes or stays.
+        // The port changes between some consecutive copies, but not all.
         let ports = [7000, 7001, 7001, 9, 65535];
         let list: Vec<SocketAddr> =
             members(&fabric, N).iter().zip(ports).map(|(m, port)| SocketAddr::new(m.ip(), port)).collect();
-        // Without offload the checksums are whole, and a wrong one would be dropped by the receiver.
+        // Without offload, checksums are complete and the receiver drops a wrong one.
         (0..N).for_each(|i| fabric.set_tx_checksum_offload(i, false).unwrap());
         let mut endpoints = group(&fabric, N, |c| {
             c.backend = Backend::Ebpf;
             c.members = list.clone();
         });
-        resolve(&mut endpoints[0], everybody_but_me(N));
-        let mut seen = Seen::default();
+        resolve(&mut endpoints[0], followers_of(N));
+        let mut seen = Recorder::default();
         for op in 1..=3 {
             endpoints[0].elec_broadcast(&round(N, op, 0, N as u32 - 1), b"x").unwrap();
             seen.until(&mut endpoints[0], "a quorum of all", |s| s.quorums.last() == Some(&op));

@@ -1,15 +1,15 @@
-//! Sharing an interface: traffic that is not ours, programs that are not ours, endpoints of other groups.
+//! Tests of sharing an interface with unrelated traffic, third-party programs and other groups.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Instant;
 
-use crate::common::actor::{Actor, Prepare, receive, receive_all, socket};
 use crate::common::capture::{Capture, Frame, Tap, inject};
-use crate::common::foreign::{Foreign, Place, clsact_drop, command, detach_tcx, tcx_programs};
-use crate::common::group::{PORT, Seen, members, open, round};
+use crate::common::foreign::{Foreign, ForeignHook, clsact_drop, command, detach_tcx, tcx_programs};
+use crate::common::foreign_frames::{ForeignFrame, VLAN_TAGGED, foreign_frames};
+use crate::common::group::{PORT, Recorder, members, open, round};
 use crate::common::hosts::{DEADLINE, fabric, pass_stubs};
-use crate::common::strangers::{A_VLAN_TAG, Stranger, strangers};
+use crate::common::mock_peer::{MockPeer, Prepare, receive, receive_all, socket};
 use crate::common::{has_tcx, mechanisms, privileged};
 use electrode::abi::Verdict;
 use electrode::config::{Backend, EndpointConfig, Hook, TcMechanism};
@@ -33,48 +33,48 @@ fn hooks() -> Vec<(Hook, TcMechanism)> {
     tc.chain([(Hook::XdpGeneric, TcMechanism::Auto), (Hook::Xdp, TcMechanism::Auto)]).collect()
 }
 
-/// C7: whatever is not a plain datagram of ours reaches the stack as it was sent, and nobody answers it.
-fn strangers_pass(family: Family) {
+/// Foreign frames reach the stack unmodified and get no reply (C7).
+fn foreign_frames_pass(family: Family) {
     for (hook, tc) in hooks() {
         let fabric = fabric(3, family);
         let _stubs = (hook == Hook::Xdp).then(|| pass_stubs(&fabric));
-        let leader = Actor::new(&fabric, 0);
+        let leader = MockPeer::new(&fabric, 0);
         let mut follower = follower(&fabric, &|c| (c.hook, c.tc) = (hook, tc));
         let to = follower.local_addr();
         let macs = [fabric.host(2).mac(), fabric.host(1).mac()];
-        let mut strangers = strangers(&leader, macs, leader_addr(&fabric), to);
-        // XDP is not told of a tag that the kernel, or hardware, has taken out before: to it, this one is ours.
-        strangers.retain(|s| hook == Hook::Tc || s.name != A_VLAN_TAG);
+        let mut cases = foreign_frames(&leader, macs, leader_addr(&fabric), to);
+        // XDP cannot see a tag that the kernel or NIC has stripped, so this frame looks valid there.
+        cases.retain(|s| hook == Hook::Tc || s.name != VLAN_TAGGED);
         let here = fabric.host(1).netns();
 
-        // In: past XDP and TC ingress, where the stack hands packets to protocols.
+        // Incoming frames pass XDP and TC ingress.
         let ethertypes = [0x0800, 0x86dd, 0x8100, 0x88b5];
         let taps = ethertypes.map(|ethertype| Capture::new(here, "eth0", Tap::Passed(ethertype)));
         let wire = Capture::new(fabric.switch(), "port1", Tap::Wire);
-        inject(fabric.host(2).netns(), "eth0", &frames(&strangers));
+        inject(fabric.host(2).netns(), "eth0", &frames(&cases));
         let passed: Vec<Frame> = taps.iter().flat_map(Capture::frames).collect();
-        for stranger in &strangers {
-            let count = passed.iter().filter(|frame| stranger.is(frame)).count();
-            assert_eq!(count, 1, "{hook:?} {tc:?}: {} after ingress", stranger.name);
+        for case in &cases {
+            let count = passed.iter().filter(|frame| case.matches(frame)).count();
+            assert_eq!(count, 1, "{hook:?} {tc:?}: {} after ingress", case.name);
         }
-        let answers =
+        let replies =
             wire.frames().into_iter().filter(|f| !f.outgoing && f.datagram(leader_addr(&fabric)).is_some());
-        assert_eq!(answers.count(), 0, "{hook:?} {tc:?}: somebody answered");
+        assert_eq!(replies.count(), 0, "{hook:?} {tc:?}: unexpected reply");
 
-        // Out: past TC egress.
+        // Outgoing frames pass TC egress.
         let wire = Capture::new(fabric.switch(), "port1", Tap::Wire);
-        inject(here, "eth0", &frames(&strangers));
-        let left = wire.frames();
-        for stranger in &strangers {
-            let count = left.iter().filter(|frame| !frame.outgoing && stranger.is(frame)).count();
-            assert_eq!(count, 1, "{hook:?} {tc:?}: {} after egress", stranger.name);
+        inject(here, "eth0", &frames(&cases));
+        let sent = wire.frames();
+        for case in &cases {
+            let count = sent.iter().filter(|frame| !frame.outgoing && case.matches(frame)).count();
+            assert_eq!(count, 1, "{hook:?} {tc:?}: {} after egress", case.name);
         }
 
-        // The gate is open: the next plain Prepare is logged and acknowledged by the kernel. (Some strangers
-        // are whole datagrams for those who put them together: user space may have logged one by now.)
-        let mut seen = Seen::default();
+        // The kernel still logs and acknowledges a valid Prepare. The stack accepts some of the frames above,
+        // so user space may already have logged op 1.
+        let mut seen = Recorder::default();
         seen.poll(&mut follower);
-        let next = follower.held().0 + 1;
+        let next = follower.last_op().0 + 1;
         leader.acks_so_far();
         leader.prepare_ops(to, [next]);
         assert_eq!(leader.acks_up_to(next), [next]);
@@ -88,28 +88,28 @@ fn leader_addr(fabric: &Fabric) -> SocketAddr {
     SocketAddr::new(fabric.host(0).addr(), PORT)
 }
 
-fn frames(strangers: &[Stranger]) -> Vec<Vec<u8>> {
-    strangers.iter().map(|s| s.frame.clone()).collect()
+fn frames(cases: &[ForeignFrame]) -> Vec<Vec<u8>> {
+    cases.iter().map(|s| s.frame.clone()).collect()
 }
 
 #[test]
-fn strangers_pass_untouched_over_ipv4() {
-    if privileged("strangers_pass_untouched_over_ipv4") {
-        strangers_pass(Family::V4);
+fn foreign_frames_pass_over_ipv4() {
+    if privileged("foreign_frames_pass_over_ipv4") {
+        foreign_frames_pass(Family::V4);
     }
 }
 
 #[test]
-fn strangers_pass_untouched_over_ipv6() {
-    if privileged("strangers_pass_untouched_over_ipv6") {
-        strangers_pass(Family::V6);
+fn foreign_frames_pass_over_ipv6() {
+    if privileged("foreign_frames_pass_over_ipv6") {
+        foreign_frames_pass(Family::V6);
     }
 }
 
-/// Other programs' sockets on a replica's host: datagrams of any size, fragments among them, and streams.
+/// Covers UDP of many sizes, including IP fragments, and TCP.
 #[test]
-fn other_sockets_work_as_ever() {
-    if !privileged("other_sockets_work_as_ever") {
+fn other_sockets_are_unaffected() {
+    if !privileged("other_sockets_are_unaffected") {
         return;
     }
     for (family, (hook, tc)) in
@@ -118,14 +118,14 @@ fn other_sockets_work_as_ever() {
         let fabric = fabric(3, family);
         let _stubs = (hook == Hook::Xdp).then(|| pass_stubs(&fabric));
         let _follower = follower(&fabric, &|c| (c.hook, c.tc) = (hook, tc));
-        let [echo, asker] = [1, 2].map(|i| socket(fabric.host(i), 9));
+        let [echo, sender] = [1, 2].map(|i| socket(fabric.host(i), 9));
         for size in (0..64).chain([1451, 1452, 1453, 1471, 1472, 1473, 2999, 9001, 60000]) {
             let sent: Vec<u8> = (0..size).map(|i| (i * 7 + size) as u8).collect();
-            asker.send_to(&sent, (fabric.host(1).addr(), 9)).unwrap();
-            let (heard, from) = receive_large(&echo);
-            assert_eq!(heard, sent);
-            echo.send_to(&heard, from).unwrap();
-            assert_eq!(receive_large(&asker).0, sent, "{hook:?} {family:?}");
+            sender.send_to(&sent, (fabric.host(1).addr(), 9)).unwrap();
+            let (received, from) = receive_large(&echo);
+            assert_eq!(received, sent);
+            echo.send_to(&received, from).unwrap();
+            assert_eq!(receive_large(&sender).0, sent, "{hook:?} {family:?}");
         }
 
         let addr = SocketAddr::new(fabric.host(1).addr(), 80);
@@ -133,16 +133,16 @@ fn other_sockets_work_as_ever() {
         let mut client = fabric.host(2).netns().run(|| TcpStream::connect(addr)).unwrap().unwrap();
         let (mut server, _) = listener.accept().unwrap();
         let stream: Vec<u8> = (0..3_000_001u32).map(|i| (i ^ i >> 8 ^ i >> 16) as u8).collect();
-        let heard = std::thread::scope(|scope| {
+        let received = std::thread::scope(|scope| {
             scope.spawn(|| {
                 client.write_all(&stream).unwrap();
                 client.shutdown(std::net::Shutdown::Write).unwrap();
             });
-            let mut heard = vec![];
-            server.read_to_end(&mut heard).unwrap();
-            heard
+            let mut received = vec![];
+            server.read_to_end(&mut received).unwrap();
+            received
         });
-        assert!(heard == stream, "{hook:?} {family:?}: the stream came out differently");
+        assert!(received == stream, "{hook:?} {family:?}: the stream came out differently");
     }
 }
 
@@ -153,7 +153,7 @@ fn receive_large(socket: &std::net::UdpSocket) -> (Vec<u8>, SocketAddr) {
     (buffer[..bytes].to_vec(), from)
 }
 
-/// Two groups on the same three hosts, led from different ones: six endpoints, two behind each interface.
+/// Two groups run on the same three hosts with different leaders, so each interface has two endpoints.
 #[test]
 fn two_groups_share_interfaces() {
     if !privileged("two_groups_share_interfaces") {
@@ -166,13 +166,13 @@ fn two_groups_share_interfaces() {
             .iter()
             .map(|&number| {
                 // Member 0 of the second group is at host 1, and so on.
-                let home = |i: usize| (i + number) % N;
+                let host_of = |i: usize| (i + number) % N;
                 let mut list = members(&fabric, N);
                 list.rotate_left(number);
                 list.iter_mut().for_each(|m| m.set_port(PORT + number as u16));
                 (0..N)
                     .map(|i| {
-                        let mut endpoint = open_at(&fabric, home(i), i, |c| {
+                        let mut endpoint = open_at(&fabric, host_of(i), i, |c| {
                             (c.backend, c.tc) = (Backend::Ebpf, tc);
                             c.group = 1 + number as u32;
                             c.members = list.clone();
@@ -186,33 +186,33 @@ fn two_groups_share_interfaces() {
                     .collect()
             })
             .collect();
-        let mut seen = [Seen::default(), Seen::default()];
-        let mut logged: Vec<Vec<Seen>> =
-            groups.iter().map(|group| group[1..].iter().map(|_| Seen::default()).collect()).collect();
-        // With clsact a follower that does not look for half a second has no lease (F2).
-        let look = |groups: &mut [Vec<Endpoint>], logged: &mut [Vec<Seen>]| {
+        let mut seen = [Recorder::default(), Recorder::default()];
+        let mut logged: Vec<Vec<Recorder>> =
+            groups.iter().map(|group| group[1..].iter().map(|_| Recorder::default()).collect()).collect();
+        // With clsact, a follower's gate lease expires after half a second without a poll (F2).
+        let poll_followers = |groups: &mut [Vec<Endpoint>], logged: &mut [Vec<Recorder>]| {
             for (group, logged) in groups.iter_mut().zip(logged) {
                 for (follower, seen) in group[1..].iter_mut().zip(logged) {
                     seen.poll(follower);
                 }
             }
         };
-        look(&mut groups, &mut logged);
+        poll_followers(&mut groups, &mut logged);
         for op in 1..=10u64 {
             for (number, group) in groups.iter_mut().enumerate() {
                 group[0].elec_broadcast(&round(N, op, 0, 2), &[number as u8; 100]).unwrap();
                 group[0].flush().unwrap();
             }
-            let since = Instant::now();
+            let started = Instant::now();
             while seen.iter().any(|seen| seen.quorums.last() != Some(&op)) {
-                assert!(since.elapsed() < DEADLINE, "{tc:?}: no quorum for {op}: {seen:?}");
+                assert!(started.elapsed() < DEADLINE, "{tc:?}: no quorum for {op}: {seen:?}");
                 for (group, seen) in groups.iter_mut().zip(&mut seen) {
                     seen.poll(&mut group[0]);
                 }
-                look(&mut groups, &mut logged);
+                poll_followers(&mut groups, &mut logged);
             }
         }
-        look(&mut groups, &mut logged);
+        poll_followers(&mut groups, &mut logged);
         for (number, group) in groups.iter().enumerate() {
             assert_eq!(seen[number].quorums, (1..=10).collect::<Vec<_>>());
             for (follower, seen) in group[1..].iter().zip(&logged[number]) {
@@ -220,11 +220,11 @@ fn two_groups_share_interfaces() {
                 assert!(seen.log.iter().all(|e| e.payload == [number as u8; 100]));
                 assert_eq!(seen.misconfigured, 0);
                 let stats = follower.stats().unwrap();
-                // What the lease of a process that was kept waiting does not let through is the socket's.
-                let leased = stats.kernel(Verdict::PassLease);
-                assert_eq!(stats.kernel(Verdict::TxAck) + leased, 10, "{stats:?}");
+                // If the gate lease expired meanwhile, the Prepare took the slow path.
+                let slow_path = stats.kernel(Verdict::PassLease);
+                assert_eq!(stats.kernel(Verdict::TxAck) + slow_path, 10, "{stats:?}");
                 assert_eq!(stats.kernel(Verdict::PassConfig), 0, "{stats:?}");
-                assert_eq!(stats.socket.received, leased, "{stats:?}");
+                assert_eq!(stats.socket.received, slow_path, "{stats:?}");
             }
         }
     }
@@ -242,7 +242,7 @@ fn open_at(fabric: &Fabric, host: usize, i: usize, adjust: impl Fn(&mut Endpoint
 /// Whether a datagram from `from` arrives at a port of `to`.
 fn arrives(fabric: &Fabric, from: usize, to: usize, port: u16) -> bool {
     let [sender, receiver] = [socket(fabric.host(from), 5000), socket(fabric.host(to), port)];
-    // The first may be lost to neighbour resolution of a busy machine: ask with a second one that always passes.
+    // A second datagram, which is never filtered, shows that neighbour resolution has finished.
     let control = socket(fabric.host(to), 4999);
     sender.send_to(b"?", (fabric.host(to).addr(), port)).unwrap();
     sender.send_to(b"!", (fabric.host(to).addr(), 4999)).unwrap();
@@ -250,18 +250,19 @@ fn arrives(fabric: &Fabric, from: usize, to: usize, port: u16) -> bool {
     !receive_all(&receiver).is_empty()
 }
 
-/// Programs and filters of others run before, beside and after ours, and are the same when ours have gone.
+/// Third-party programs and filters keep running while ours are attached, and are unchanged afterwards.
 #[test]
-fn programs_of_others_stay_and_run() {
-    if !privileged("programs_of_others_stay_and_run") || !has_tcx("programs_of_others_stay_and_run") {
+fn foreign_programs_keep_running() {
+    if !privileged("foreign_programs_keep_running") || !has_tcx("foreign_programs_keep_running") {
         return;
     }
     for tc in mechanisms() {
         let fabric = fabric(3, Family::V4);
         let netns = fabric.host(1).netns();
         let here = |port| SocketAddr::new(fabric.host(1).addr(), port);
-        let _early = Foreign::dropping(netns, Place::TcxIngress, here(11));
-        let _out = Foreign::dropping(netns, Place::TcxEgress, SocketAddr::new(fabric.host(2).addr(), 12));
+        let _early = Foreign::dropping(netns, ForeignHook::TcxIngress, here(11));
+        let _out =
+            Foreign::dropping(netns, ForeignHook::TcxEgress, SocketAddr::new(fabric.host(2).addr(), 12));
         command(netns, "tc qdisc add dev eth0 clsact");
         clsact_drop(netns, "egress", SocketAddr::new(fabric.host(2).addr(), 13));
         let blocked = || {
@@ -271,18 +272,19 @@ fn programs_of_others_stay_and_run() {
             assert!(arrives(&fabric, 2, 1, 14) && arrives(&fabric, 1, 2, 14), "too much is dropped");
         };
         let state = || {
-            let tcx = [Place::TcxIngress, Place::TcxEgress].map(|place| tcx_programs(netns, place));
-            let shown =
+            let tcx =
+                [ForeignHook::TcxIngress, ForeignHook::TcxEgress].map(|point| tcx_programs(netns, point));
+            let commands =
                 ["qdisc show dev eth0", "filter show dev eth0 ingress", "filter show dev eth0 egress"];
-            (tcx, shown.map(|what| command(netns, &format!("tc {what}"))))
+            (tcx, commands.map(|what| command(netns, &format!("tc {what}"))))
         };
         blocked();
         let before = state();
         let follower = follower(&fabric, &|c| c.tc = tc);
         blocked();
-        assert_ne!(state(), before, "ours are nowhere");
-        // One that comes after ours gets its turn as well.
-        let late = Foreign::dropping(netns, Place::TcxIngress, here(15));
+        assert_ne!(state(), before, "our programs are not attached");
+        // A program that is attached after ours also runs.
+        let late = Foreign::dropping(netns, ForeignHook::TcxIngress, here(15));
         assert!(!arrives(&fabric, 2, 1, 15), "the late ingress program does not run");
         drop(late);
         drop(follower);
@@ -291,27 +293,26 @@ fn programs_of_others_stay_and_run() {
     }
 }
 
-/// Somebody takes the programs off: they come back as soon as that is felt.
 #[test]
-fn programs_that_somebody_takes_off_come_back() {
-    const NAME: &str = "programs_that_somebody_takes_off_come_back";
+fn detached_programs_are_reattached() {
+    const NAME: &str = "detached_programs_are_reattached";
     if !privileged(NAME) || !has_tcx(NAME) {
         return;
     }
     let fabric = fabric(2, Family::V4);
     let netns = fabric.host(1).netns();
-    let leader = Actor::new(&fabric, 0);
+    let leader = MockPeer::new(&fabric, 0);
     let mut follower = follower(&fabric, &|_| {});
     let to = follower.local_addr();
     let logged = |endpoint: &Endpoint| endpoint.stats().unwrap().logged_by_kernel;
-    let places = [Place::TcxIngress, Place::TcxEgress];
-    let (mut op, mut seen) = (0, Seen::default());
-    for taken in [&places[..1], &places[..]] {
-        taken.iter().for_each(|place| detach_tcx(netns, *place));
-        let (since, before) = (Instant::now(), logged(&follower));
-        while logged(&follower) == before || places.iter().any(|place| tcx_programs(netns, *place).is_empty())
+    let points = [ForeignHook::TcxIngress, ForeignHook::TcxEgress];
+    let (mut op, mut seen) = (0, Recorder::default());
+    for detached in [&points[..1], &points[..]] {
+        detached.iter().for_each(|point| detach_tcx(netns, *point));
+        let (started, before) = (Instant::now(), logged(&follower));
+        while logged(&follower) == before || points.iter().any(|point| tcx_programs(netns, *point).is_empty())
         {
-            assert!(since.elapsed() < DEADLINE, "{taken:?}: {:?}", follower.bypassed());
+            assert!(started.elapsed() < DEADLINE, "{detached:?}: {:?}", follower.bypassed());
             op += 1;
             leader.prepare_ops(to, [op]);
             netns.run(|| seen.until(&mut follower, "the op", |seen| seen.log.len() as u64 == op)).unwrap();
@@ -326,24 +327,24 @@ fn open_with_hook(fabric: &Fabric, hook: Hook) -> Result<Endpoint, Error> {
 }
 
 #[test]
-fn an_xdp_program_of_somebody_else_is_left_alone() {
-    if !privileged("an_xdp_program_of_somebody_else_is_left_alone") {
+fn foreign_xdp_program_is_not_replaced() {
+    if !privileged("foreign_xdp_program_is_not_replaced") {
         return;
     }
-    for place in [Place::Xdp, Place::XdpGeneric] {
+    for point in [ForeignHook::Xdp, ForeignHook::XdpGeneric] {
         let fabric = fabric(2, Family::V4);
         let netns: &NetNs = fabric.host(1).netns();
-        let foreign = Foreign::passing(netns, place);
+        let foreign = Foreign::passing(netns, point);
         let attached = || command(netns, "ip -details link show dev eth0");
         let id = format!("prog/xdp id {}", foreign.id);
         assert!(attached().contains(&id));
         for hook in [Hook::Xdp, Hook::XdpGeneric] {
             let error = open_with_hook(&fabric, hook).err().expect("the hook is taken").to_string();
             assert!(error.contains("another XDP program") && error.contains("hook `tc`"), "{error}");
-            assert!(attached().contains(&id), "{place:?} was taken off");
+            assert!(attached().contains(&id), "{point:?} was taken off");
         }
-        // The failed attempts hold nothing back: neither the port nor a hook.
-        let leader = Actor::new(&fabric, 0);
+        // The failed attempts have released the port and the hooks.
+        let leader = MockPeer::new(&fabric, 0);
         for hook in [Hook::Tc, Hook::Auto] {
             let mut endpoint = open_with_hook(&fabric, hook).unwrap();
             assert_eq!(endpoint.choice().hook, "tc");

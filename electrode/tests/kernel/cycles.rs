@@ -1,5 +1,5 @@
-//! 16 times (100 in the full tier, or `ELECTRODE_CYCLES` times): an endpoint is opened and works, its process is killed, `elecctl
-//! detach` runs. Every time all is as before, and other people's programs have seen every packet.
+//! Repeatedly kills an endpoint under load and runs `elecctl detach`. Each cycle must restore the previous
+//! state and leave third-party programs running.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -7,12 +7,12 @@ use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::common::actor::{Actor, Prepare, receive, socket};
-use crate::common::counting::{Counting, Seat};
+use crate::common::bpf_objects::{BpfObjects, hook_listing};
+use crate::common::counting::{AttachPoint, PacketCounter};
 use crate::common::foreign::command;
 use crate::common::group::members;
 use crate::common::hosts::{DEADLINE, fabric, pass_stubs, wait_until};
-use crate::common::traces::{Held, shown};
+use crate::common::mock_peer::{MockPeer, Prepare, receive, socket};
 use crate::common::victim::{Attachment, Victim, attachments};
 use crate::common::{StopOnDrop, privileged, tcx};
 use electrode::fabric::{Fabric, Family};
@@ -22,22 +22,22 @@ fn default_cycles() -> usize {
     by_tier(16, 100)
 }
 
-/// Another number of them, where the machine is emulated.
+/// Overrides the number of cycles, for slow emulated machines.
 const CYCLES_VARIABLE: &str = "ELECTRODE_CYCLES";
 const HOSTS: usize = 3;
-/// Not ours: what other people's programs are to see.
-const STRANGER: u16 = 9;
-/// Acknowledged before the process dies, with more under way.
+/// The port of unrelated traffic.
+const OTHER_PORT: u16 = 9;
+/// The number of acks to wait for before the kill.
 const ACKS: usize = 50;
 const BPFFS: &str = "/sys/fs/bpf";
 
-/// The places of a replica, in turn: an interface that other people use for everything, and one that nobody uses.
-struct Site {
+/// Two hosts for the endpoint. Host 1 has third-party programs on all TC hooks of `eth0`, and host 2 has none there.
+struct Testbed {
     fabric: Fabric,
-    strangers: [Vec<Counting>; 2],
+    counters: [Vec<PacketCounter>; 2],
 }
 
-impl Site {
+impl Testbed {
     fn new() -> Self {
         let fabric = fabric(HOSTS, Family::V4);
         (0..HOSTS).for_each(|host| fabric.pin_neighbours(host).unwrap());
@@ -45,39 +45,39 @@ impl Site {
         // A root qdisc that is not the default, and a clsact that was there before.
         command(crowded, "tc qdisc add dev eth0 root pfifo limit 777");
         command(crowded, "tc qdisc add dev eth0 clsact");
-        let mut tc = vec![Seat::ClsactIngress, Seat::ClsactEgress];
+        let mut tc = vec![AttachPoint::ClsactIngress, AttachPoint::ClsactEgress];
         if tcx() {
-            tc.extend([Seat::TcxIngress, Seat::TcxEgress]);
+            tc.extend([AttachPoint::TcxIngress, AttachPoint::TcxEgress]);
         }
         let mut on_crowded: Vec<_> =
-            tc.into_iter().map(|seat| Counting::attach(crowded, seat, "eth0")).collect();
-        // Beside it: an interface of theirs, with XDP and a clsact of its own.
-        let beside = |netns| {
+            tc.into_iter().map(|point| PacketCounter::attach(crowded, point, "eth0")).collect();
+        // Both hosts also have third-party programs on `lo`.
+        let on_loopback = |netns| {
             command(netns, "ip link set lo up");
             command(netns, "tc qdisc add dev lo clsact");
-            let seats = [Seat::XdpGeneric, Seat::ClsactIngress, Seat::ClsactEgress];
-            seats.map(|seat| Counting::attach(netns, seat, "lo"))
+            let points = [AttachPoint::XdpGeneric, AttachPoint::ClsactIngress, AttachPoint::ClsactEgress];
+            points.map(|point| PacketCounter::attach(netns, point, "lo"))
         };
-        on_crowded.extend(beside(crowded));
-        let on_bare = beside(bare).into();
-        Self { fabric, strangers: [on_crowded, on_bare] }
+        on_crowded.extend(on_loopback(crowded));
+        let on_bare = on_loopback(bare).into();
+        Self { fabric, counters: [on_crowded, on_bare] }
     }
 
-    /// One packet past each of a host's strangers; they must have seen it.
-    fn assert_strangers_run(&self, host: usize, when: &str) {
-        let before: Vec<_> = self.strangers[host - 1].iter().map(Counting::count).collect();
-        let far = socket(self.fabric.host(0), STRANGER);
-        let near = socket(self.fabric.host(host), STRANGER);
-        let local: SocketAddr = (IpAddr::from([127, 0, 0, 1]), STRANGER).into();
+    /// Sends a packet through each third-party program, and checks that it is counted.
+    fn assert_counters_run(&self, host: usize, when: &str) {
+        let before: Vec<_> = self.counters[host - 1].iter().map(PacketCounter::count).collect();
+        let far = socket(self.fabric.host(0), OTHER_PORT);
+        let near = socket(self.fabric.host(host), OTHER_PORT);
+        let local: SocketAddr = (IpAddr::from([127, 0, 0, 1]), OTHER_PORT).into();
         let inside =
             self.fabric.host(host).netns().run(|| std::net::UdpSocket::bind(local)).unwrap().unwrap();
         for (from, to) in [(&far, &near), (&near, &far), (&inside, &inside)] {
             from.send_to(b"?", to.local_addr().unwrap()).unwrap();
             assert!(receive(to, DEADLINE).is_some(), "{when}: a packet got lost");
         }
-        for (stranger, before) in self.strangers[host - 1].iter().zip(before) {
-            let Counting { seat, interface, .. } = stranger;
-            assert!(stranger.count() > before, "{when}: {seat:?} on {interface} does not run");
+        for (counter, before) in self.counters[host - 1].iter().zip(before) {
+            let PacketCounter { point, interface, .. } = counter;
+            assert!(counter.count() > before, "{when}: {point:?} on {interface} does not run");
         }
     }
 
@@ -90,20 +90,19 @@ impl Site {
         output
     }
 
-    /// Opens, works, dies, and is cleaned up after.
     fn cycle(&self, host: usize, attachment: Attachment, kill_guard: bool, name: &str) {
         let netns = self.fabric.host(host).netns();
-        let before = shown(netns);
-        let leader = Actor::new(&self.fabric, 0);
+        let before = hook_listing(netns);
+        let leader = MockPeer::new(&self.fabric, 0);
         let to = members(&self.fabric, HOSTS)[host];
         let victim = Victim::start(&self.fabric, HOSTS, host, attachment);
-        let held = Held::by_process(netns, victim.pid());
-        held.assert_whole(attachment);
+        let objects = BpfObjects::by_process(netns, victim.pid());
+        objects.assert_complete(attachment);
 
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
             let end = StopOnDrop(&stop);
-            // Duplicates: the kernel answers each of them.
+            // The kernel acknowledges every duplicate.
             let load = scope.spawn(|| {
                 let datagram = leader.datagram(&Prepare::op(1));
                 let mut sent = 0u64;
@@ -118,7 +117,7 @@ impl Site {
             for _ in 0..ACKS {
                 assert!(leader.next_ack(DEADLINE).is_some(), "{name}: the kernel does not acknowledge");
             }
-            self.assert_strangers_run(host, &format!("{name}, attached"));
+            self.assert_counters_run(host, &format!("{name}, attached"));
             if kill_guard && attachment.has_guard() {
                 victim.kill_guards();
             }
@@ -127,18 +126,18 @@ impl Site {
             load.join().unwrap();
         });
 
-        // The guard of a clsact filter is about to remove it. If it was killed, the lease must run out first.
+        // The guard removes clsact filters. If it was killed, `detach` does so once the gate lease has expired.
         wait_until(&format!("{name}: everything is as before"), || {
             self.detach(host);
-            shown(netns) == before
+            hook_listing(netns) == before
         });
-        wait_until(&format!("{name}: the kernel lets go of {:?}", held.left()), || held.is_gone());
-        assert_eq!(shown(netns), before, "{name}");
-        self.assert_strangers_run(host, &format!("{name}, gone"));
+        wait_until(&format!("{name}: the kernel frees {:?}", objects.remaining()), || objects.are_freed());
+        assert_eq!(hook_listing(netns), before, "{name}");
+        self.assert_counters_run(host, &format!("{name}, gone"));
     }
 }
 
-/// A file system for pins that this thread and the processes that it starts see, and nobody else.
+/// Mounts a BPF file system that only this thread and its children see.
 fn mount_bpffs() {
     // SAFETY: static strings and numbers; changes this thread's view of the file system alone.
     let result = unsafe {
@@ -166,19 +165,19 @@ fn repeated_crashes_leave_nothing() {
     }
     mount_bpffs();
     let pinned = pins(BPFFS.as_ref());
-    let site = Site::new();
-    let _stubs = pass_stubs(&site.fabric);
-    let since = Instant::now();
+    let testbed = Testbed::new();
+    let _stubs = pass_stubs(&testbed.fabric);
+    let started = Instant::now();
     let cycles = std::env::var(CYCLES_VARIABLE).map_or(default_cycles(), |value| value.parse().unwrap());
     let attachments = attachments();
     for number in 0..cycles {
         let attachment = attachments[number % attachments.len()];
         let host = 1 + number / attachments.len() % 2;
-        // Every other round of two hosts.
+        // Alternates after each pass over both hosts.
         let kill_guard = (number / (2 * attachments.len())).is_multiple_of(2);
         let name = format!("cycle {number}, {attachment:?} at host {host}, guard killed: {kill_guard}");
-        site.cycle(host, attachment, kill_guard, &name);
+        testbed.cycle(host, attachment, kill_guard, &name);
         assert_eq!(pins(BPFFS.as_ref()), pinned, "cycle {number}");
     }
-    println!("{cycles} cycles in {:.1} s", since.elapsed().as_secs_f64());
+    println!("{cycles} cycles in {:.1} s", started.elapsed().as_secs_f64());
 }

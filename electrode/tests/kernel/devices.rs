@@ -1,9 +1,9 @@
-//! The fast path on the kinds of interface that hosts have their address on. A kernel without one of them says so; `scripts/kernels`
-//! has some with all of them.
+//! Tests of the fast path on various kinds of interface. A test prints a note if the kernel lacks its kind.
+//! `scripts/kernels` has kernels with all of them.
 
 use std::net::SocketAddr;
 
-use crate::common::broadcaster::{count, everybody_but_me, resolve};
+use crate::common::broadcaster::{count, followers_of, resolve};
 use crate::common::capture::{Capture, Tap};
 use crate::common::foreign::command;
 use crate::common::group::{PORT, commit, group, open};
@@ -18,19 +18,19 @@ use electrode::types::{ReplicaId, ReplicaSet};
 const N: usize = 3;
 const PAYLOAD: &[u8] = b"an ordinary payload";
 
-/// Whether this kernel makes such a device, `elec-try`.
-fn exists(netns: &NetNs, what: &str) -> bool {
-    let made = netns.command("ip").args(["link", "add"]).args(what.split_whitespace()).output().unwrap();
-    if !made.status.success() {
-        println!("this kernel has no `{what}`: {}", String::from_utf8_lossy(&made.stderr).trim());
+/// Runs `ip link add`, and returns whether the kernel supports the device.
+fn try_add_link(netns: &NetNs, args: &str) -> bool {
+    let output = netns.command("ip").args(["link", "add"]).args(args.split_whitespace()).output().unwrap();
+    if !output.status.success() {
+        println!("this kernel has no `{args}`: {}", String::from_utf8_lossy(&output.stderr).trim());
     }
-    made.status.success()
+    output.status.success()
 }
 
-/// Kernels copy the round and acknowledge it.
-fn takes_the_fast_path(fabric: &Fabric, members: &[SocketAddr]) {
+/// Asserts that the programs broadcast and acknowledge a round.
+fn assert_fast_path(fabric: &Fabric, members: &[SocketAddr]) {
     let mut endpoints = group(fabric, N, |c| (c.backend, c.members) = (Backend::Ebpf, members.to_vec()));
-    resolve(&mut endpoints[0], everybody_but_me(N));
+    resolve(&mut endpoints[0], followers_of(N));
     commit(&mut endpoints, PAYLOAD);
     assert_eq!(count(&endpoints[0], Verdict::CloneSent), N as u64 - 1);
     for (member, endpoint) in endpoints.iter().enumerate().skip(1) {
@@ -39,57 +39,57 @@ fn takes_the_fast_path(fabric: &Fabric, members: &[SocketAddr]) {
     }
 }
 
-/// With the hosts' addresses on devices of this kind, above `eth0`.
-fn works_above_eth0(test: &str, kind: &str) {
+/// Moves each host's address to a device of this kind on top of `eth0`.
+fn check_upper_device(test: &str, kind: &str) {
     if !privileged(test) {
         return;
     }
     let fabric = fabric(N, Family::V4);
     for host in fabric.hosts() {
         let (netns, addr) = (host.netns(), host.addr());
-        if !exists(netns, &format!("upper link eth0 type {kind}")) {
+        if !try_add_link(netns, &format!("upper link eth0 type {kind}")) {
             return;
         }
         command(netns, "ip addr flush dev eth0");
         command(netns, &format!("ip addr add {addr}/24 dev upper"));
         command(netns, "ip link set upper up");
-        // Otherwise eth0 answers for it, with its own hardware address, and gets its packets.
+        // Otherwise eth0 answers ARP requests with its own MAC address, and receives the packets.
         netns.run(|| std::fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1")).unwrap().unwrap();
     }
     let members: Vec<SocketAddr> = fabric.hosts().iter().map(|host| (host.addr(), PORT).into()).collect();
-    takes_the_fast_path(&fabric, &members);
+    assert_fast_path(&fabric, &members);
 }
 
 #[test]
 fn macvlan() {
-    works_above_eth0("macvlan", "macvlan mode bridge");
+    check_upper_device("macvlan", "macvlan mode bridge");
 }
 
 #[test]
 fn ipvlan() {
-    works_above_eth0("ipvlan", "ipvlan mode l2");
+    check_upper_device("ipvlan", "ipvlan mode l2");
 }
 
 #[test]
 fn vlan() {
-    works_above_eth0("vlan", "vlan id 7");
+    check_upper_device("vlan", "vlan id 7");
 }
 
-/// Cards take the tags off before XDP. Who asked for XDP is told that there are some.
+/// NICs strip VLAN tags before XDP runs, so an endpoint at XDP reports VLANs on its interface.
 #[test]
-fn a_vlan_that_comes_later() {
-    if !privileged("a_vlan_that_comes_later") {
+fn vlan_added_later_is_detected() {
+    if !privileged("vlan_added_later_is_detected") {
         return;
     }
     let fabric = fabric(2, Family::V4);
     let _stubs = pass_stubs(&fabric);
     let endpoint = open(&fabric, 2, 1, &|c| (c.backend, c.hook) = (Backend::Ebpf, Hook::Xdp));
-    assert!(!endpoint.mistakes_vlans());
+    assert!(!endpoint.accepts_foreign_vlans());
     let netns = fabric.host(1).netns();
-    if exists(netns, "upper link eth0 type vlan id 7") {
-        wait_until("the VLAN is noticed", || endpoint.mistakes_vlans());
+    if try_add_link(netns, "upper link eth0 type vlan id 7") {
+        wait_until("the VLAN is noticed", || endpoint.accepts_foreign_vlans());
         command(netns, "ip link delete upper");
-        wait_until("its end is noticed", || !endpoint.mistakes_vlans());
+        wait_until("its removal is noticed", || !endpoint.accepts_foreign_vlans());
     }
 }
 
@@ -101,7 +101,7 @@ fn bond() {
     let fabric = fabric(N, Family::V4);
     for host in fabric.hosts() {
         let (netns, addr) = (host.netns(), host.addr());
-        if !exists(netns, "upper type bond mode active-backup miimon 10") {
+        if !try_add_link(netns, "upper type bond mode active-backup miimon 10") {
             return;
         }
         command(netns, "ip link set eth0 down");
@@ -111,11 +111,11 @@ fn bond() {
         command(netns, "ip link set upper up");
     }
     let members: Vec<SocketAddr> = fabric.hosts().iter().map(|host| (host.addr(), PORT).into()).collect();
-    takes_the_fast_path(&fabric, &members);
+    assert_fast_path(&fabric, &members);
 }
 
-/// Hosts that announce an address of their own by BGP have it on a device that leads nowhere; its packets come by another one.
-fn works_beside_eth0(fabric: &Fabric, device: &str) {
+/// A host that announces its address by BGP has it on `lo` or a dummy device, while the packets use another interface.
+fn check_routed_address(fabric: &Fabric, device: &str) {
     for host in 0..N {
         let netns = fabric.host(host).netns();
         command(netns, &format!("ip link set {device} up"));
@@ -126,31 +126,31 @@ fn works_beside_eth0(fabric: &Fabric, device: &str) {
         }
     }
     let members: Vec<SocketAddr> = (0..N as u8).map(|host| ([10, 88, 0, host], PORT).into()).collect();
-    takes_the_fast_path(fabric, &members);
+    assert_fast_path(fabric, &members);
 }
 
 #[test]
-fn an_address_on_lo() {
+fn address_on_lo() {
     if privileged("an_address_on_lo") {
-        works_beside_eth0(&fabric(N, Family::V4), "lo");
+        check_routed_address(&fabric(N, Family::V4), "lo");
     }
 }
 
 #[test]
-fn an_address_on_a_dummy() {
-    if !privileged("an_address_on_a_dummy") {
+fn address_on_dummy() {
+    if !privileged("address_on_dummy") {
         return;
     }
     let fabric = fabric(N, Family::V4);
-    if fabric.hosts().iter().all(|host| exists(host.netns(), "spare type dummy")) {
-        works_beside_eth0(&fabric, "spare");
+    if fabric.hosts().iter().all(|host| try_add_link(host.netns(), "spare type dummy")) {
+        check_routed_address(&fabric, "spare");
     }
 }
 
-/// A host that has just started asks for a second whether somebody else has its IPv6 address, and nobody can use it meanwhile.
+/// After a boot, an IPv6 address is unusable during a second of duplicate address detection.
 #[test]
-fn an_address_that_is_not_ready_yet() {
-    if !privileged("an_address_that_is_not_ready_yet") {
+fn open_waits_for_tentative_address() {
+    if !privileged("open_waits_for_tentative_address") {
         return;
     }
     let fabric = fabric(2, Family::V6);
@@ -169,7 +169,7 @@ fn an_address_that_is_not_ready_yet() {
     assert_eq!(netns.run(open).unwrap().unwrap().local_addr(), own);
 }
 
-/// Hosts 0 and 1 encrypt what they say to each other. What host 0 says to host 2 is copied by the program.
+/// An IPsec policy covers hosts 0 and 1, so the program may copy only to host 2.
 #[test]
 fn ipsec() {
     if !privileged("ipsec") {
@@ -184,9 +184,12 @@ fn ipsec() {
             let state = format!(
                 "xfrm state add src {from} dst {to} proto esp spi {spi} mode transport aead rfc4106(gcm(aes)) {key} 128"
             );
-            let made = netns.command("ip").args(state.split(' ')).output().unwrap();
-            if !made.status.success() {
-                return println!("this kernel has no ESP: {}", String::from_utf8_lossy(&made.stderr).trim());
+            let output = netns.command("ip").args(state.split(' ')).output().unwrap();
+            if !output.status.success() {
+                return println!(
+                    "this kernel has no ESP: {}",
+                    String::from_utf8_lossy(&output.stderr).trim()
+                );
             }
         }
         for (direction, [from, to]) in [("out", [own, peer]), ("in", [peer, own])] {

@@ -1,30 +1,30 @@
-//! `Acks::ByCaller` (mode `disk`): the kernel logs and says nothing, the caller acknowledges what is durable,
-//! and what is durable is acknowledged again whenever the leader asks (F8).
+//! Tests of `Acks::ByCaller` (mode `disk`). The kernel only logs, and the caller acknowledges durable ops. A
+//! duplicate of a durable op is acknowledged again (F8).
 
 use std::time::{Duration, Instant};
 
-use crate::common::actor::{Actor, Prepare, payload_of};
 use crate::common::attacker::keys;
-use crate::common::group::{Seen, group, open, round};
+use crate::common::group::{Recorder, group, open, round};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
+use crate::common::mock_peer::{MockPeer, Prepare, payload_of};
 use crate::common::privileged;
 use electrode::abi::Verdict;
 use electrode::auth::Keys;
 use electrode::config::{Acks, Backend, EndpointConfig, UdpSend};
-use electrode::endpoint::Patience;
+use electrode::endpoint::WakePolicy;
 use electrode::fabric::{Fabric, Family};
 use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::{Endpoint, Error};
 
 const BACKENDS: [Backend; 2] = [Backend::Ebpf, Backend::Udp(UdpSend::Mmsg)];
 
-fn pair(backend: Backend) -> (Fabric, Actor, Endpoint) {
+fn pair(backend: Backend) -> (Fabric, MockPeer, Endpoint) {
     pair_with(backend, None)
 }
 
-fn pair_with(backend: Backend, keys: Option<&Keys>) -> (Fabric, Actor, Endpoint) {
+fn pair_with(backend: Backend, keys: Option<&Keys>) -> (Fabric, MockPeer, Endpoint) {
     let fabric = fabric(2, Family::V4);
-    let leader = Actor::new(&fabric, 0);
+    let leader = MockPeer::new(&fabric, 0);
     let leader = if let Some(keys) = keys { leader.with_keys(keys) } else { leader };
     let mut follower = open(&fabric, 2, 1, &|c: &mut EndpointConfig| {
         (c.backend, c.acks, c.keys) = (backend, Acks::ByCaller, keys.cloned());
@@ -38,10 +38,10 @@ fn acknowledge(follower: &mut Endpoint, op: u64) {
     follower.flush().unwrap();
 }
 
-/// A pair whose follower holds three ops and has acknowledged them; and what it was handed.
-fn pair_with_three_durable(backend: Backend) -> (Fabric, Actor, Endpoint, Seen) {
+/// Returns a pair whose follower has logged and acknowledged three ops.
+fn pair_with_three_durable(backend: Backend) -> (Fabric, MockPeer, Endpoint, Recorder) {
     let (fabric, leader, mut follower) = pair(backend);
-    let mut seen = Seen::default();
+    let mut seen = Recorder::default();
     leader.prepare_ops(follower.local_addr(), 1..=3);
     seen.until(&mut follower, "the log", |s| s.log.len() == 3);
     acknowledge(&mut follower, 3);
@@ -49,8 +49,8 @@ fn pair_with_three_durable(backend: Backend) -> (Fabric, Actor, Endpoint, Seen) 
     (fabric, leader, follower, seen)
 }
 
-/// Ops that the follower acknowledges by itself, given its turn.
-fn acks_of(leader: &Actor, follower: &mut Endpoint, seen: &mut Seen) -> Vec<u64> {
+/// Polls the follower, and returns the ops that it has acknowledged.
+fn acks_of(leader: &MockPeer, follower: &mut Endpoint, seen: &mut Recorder) -> Vec<u64> {
     let mut acks = leader.acks_so_far();
     seen.poll(follower);
     acks.extend(leader.acks_so_far());
@@ -66,13 +66,13 @@ fn acks_come_from_the_caller_alone() {
         BACKENDS.into_iter().flat_map(|backend| [(backend, None), (backend, Some(keys(2)))])
     {
         let (_fabric, leader, mut follower) = pair_with(backend, keys.as_ref());
-        let (to, mut seen) = (follower.local_addr(), Seen::default());
+        let (to, mut seen) = (follower.local_addr(), Recorder::default());
         leader.prepare_ops(to, 1..=5);
         assert_eq!(acks_of(&leader, &mut follower, &mut seen), [0u64; 0], "{backend:?}: nothing is durable");
         seen.until(&mut follower, "the log", |s| s.log.len() == 5);
         acknowledge(&mut follower, 3);
         assert_eq!(leader.acks_so_far(), [3], "{backend:?}");
-        // The ack was lost: the leader asks again. What is beyond is still on its way to the disk.
+        // The leader retransmits, as if the ack were lost. Ops 4 and 5 are not durable yet.
         leader.prepare_ops(to, [2]);
         assert_eq!(acks_of(&leader, &mut follower, &mut seen), [2], "{backend:?}");
         leader.prepare_ops(to, [3]);
@@ -93,16 +93,16 @@ fn acks_come_from_the_caller_alone() {
             assert_eq!(stats.kernel(Verdict::DropNotDurable), 2, "{stats:?}");
             assert_eq!(stats.kernel(Verdict::TxAckRepeated), 3, "{stats:?}");
         }
-        // No more than what is held, whatever the caller says.
+        // The ack is clamped to the log's tail.
         acknowledge(&mut follower, 99);
         assert_eq!(leader.acks_so_far(), [5], "{backend:?}");
     }
 }
 
-/// User space takes the log over and opens the gate anew: what was durable before still is.
+/// To close a gap, user space appends to the log and reopens the gate.
 #[test]
-fn what_is_durable_stays_so_across_a_take_over() {
-    if !privileged("what_is_durable_stays_so_across_a_take_over") {
+fn durable_op_survives_slow_path_append() {
+    if !privileged("durable_op_survives_slow_path_append") {
         return;
     }
     for backend in BACKENDS {
@@ -126,56 +126,55 @@ fn what_is_durable_stays_so_across_a_take_over() {
     }
 }
 
-/// A new opening is a new promise: nothing of before is acknowledged in it until the caller does.
 #[test]
-fn a_new_opening_acknowledges_nothing_by_itself() {
-    if !privileged("a_new_opening_acknowledges_nothing_by_itself") {
+fn reopening_resets_durable_op() {
+    if !privileged("reopening_resets_durable_op") {
         return;
     }
     for backend in BACKENDS {
         let (_fabric, leader, mut follower, mut seen) = pair_with_three_durable(backend);
         let to = follower.local_addr();
-        let held = follower.gate().freeze(&mut |event| seen.take(&event)).unwrap();
-        assert!(matches!(follower.acknowledge(held), Err(Error::Role { .. })), "{backend:?}");
-        follower.gate().follow(View(1), ReplicaId(0), held).unwrap();
+        let tail = follower.gate().freeze(&mut |event| seen.record(&event)).unwrap();
+        assert!(matches!(follower.acknowledge(tail), Err(Error::Role { .. })), "{backend:?}");
+        follower.gate().follow(View(1), ReplicaId(0), tail).unwrap();
         leader.prepare(to, &Prepare { view: 1, ..Prepare::op(3) });
         assert_eq!(acks_of(&leader, &mut follower, &mut seen), [0u64; 0], "{backend:?}");
     }
 }
 
-/// F8: a leader that asks again waits for an ack that user space owes, so a duplicate above durable wakes it.
+/// The leader retransmits because it is waiting for an ack from user space (F8).
 #[test]
-fn a_duplicate_above_durable_wakes_the_owner() {
-    if !privileged("a_duplicate_above_durable_wakes_the_owner") {
+fn duplicate_above_durable_op_wakes_follower() {
+    if !privileged("duplicate_above_durable_op_wakes_follower") {
         return;
     }
     let (_fabric, leader, mut follower) = pair(Backend::Ebpf);
-    let (to, mut seen) = (follower.local_addr(), Seen::default());
+    let (to, mut seen) = (follower.local_addr(), Recorder::default());
     leader.prepare_ops(to, 1..=2);
     seen.until(&mut follower, "the log", |s| s.log.len() == 2);
-    let since = Instant::now();
+    let started = Instant::now();
     std::thread::scope(|scope| {
         scope.spawn(|| {
             std::thread::sleep(Duration::from_millis(50));
             leader.prepare_ops(to, [2]);
         });
-        follower.wait(DEADLINE, Patience::Batch(1000)).unwrap();
+        follower.wait(DEADLINE, WakePolicy::Batch(1000)).unwrap();
     });
-    assert!(since.elapsed() < DEADLINE / 2, "it slept through");
+    assert!(started.elapsed() < DEADLINE / 2, "the follower was not woken");
     assert_eq!(follower.stats().unwrap().kernel(Verdict::DropNotDurable), 1);
 }
 
-/// The other two offloads go on: one carrier, votes counted in the kernel.
+/// The broadcast and quorum offloads still apply.
 #[test]
-fn a_group_completes_rounds_with_acks_by_the_caller() {
-    if !privileged("a_group_completes_rounds_with_acks_by_the_caller") {
+fn rounds_complete_with_caller_acks() {
+    if !privileged("rounds_complete_with_caller_acks") {
         return;
     }
     const N: usize = 3;
     let fabric = fabric(N, Family::V6);
     fabric.pin_neighbours(0).unwrap();
     let mut endpoints = group(&fabric, N, |c| (c.backend, c.acks) = (Backend::Ebpf, Acks::ByCaller));
-    let mut seen: [Seen; N] = Default::default();
+    let mut seen: [Recorder; N] = Default::default();
     for op in 1..=20u64 {
         endpoints[0].elec_broadcast(&round(N, op, 0, 2), &payload_of(op)).unwrap();
         if op % 5 != 0 {
@@ -193,8 +192,8 @@ fn a_group_completes_rounds_with_acks_by_the_caller() {
     }
     let stats = endpoints[0].stats().unwrap();
     assert_eq!(stats.kernel(Verdict::Carrier), 20, "{stats:?}");
-    let votes = [Verdict::DropVote, Verdict::PassQuorum, Verdict::DropQuorumQuiet];
-    assert_eq!(votes.map(|v| stats.kernel(v)).iter().sum::<u64>(), 8, "{stats:?}");
+    let ack_verdicts = [Verdict::DropVote, Verdict::PassQuorum, Verdict::DropQuorumQuiet];
+    assert_eq!(ack_verdicts.map(|v| stats.kernel(v)).iter().sum::<u64>(), 8, "{stats:?}");
     wait_until("no ack came from a kernel", || {
         endpoints[1..].iter().all(|f| f.stats().unwrap().kernel(Verdict::TxAck) == 0)
     });

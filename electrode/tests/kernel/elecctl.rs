@@ -1,10 +1,10 @@
-//! `elecctl` as a program: what it prints, how it exits, what it removes.
+//! End-to-end tests of the `elecctl` binary.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Output, Stdio};
 
 use crate::common::foreign::command;
-use crate::common::group::{Seen, group, members, open, round};
+use crate::common::group::{Recorder, group, members, open, round};
 use crate::common::hosts::{fabric, wait_until};
 use crate::common::privileged;
 use crate::common::victim::guards_of;
@@ -13,7 +13,7 @@ use electrode::fabric::{Fabric, Family};
 use electrode::types::{OpNumber, ReplicaId, View};
 
 const ELECCTL: &str = env!("CARGO_BIN_EXE_elecctl");
-/// Tells this test binary to be the process that is killed, and where its hosts are.
+/// Passes the member addresses to the child process.
 const VICTIM: &str = "ELECTRODE_TEST_VICTIM";
 
 fn text(output: &Output) -> String {
@@ -24,13 +24,13 @@ fn elecctl(args: &[&str]) -> Output {
     Command::new(ELECCTL).args(args).output().unwrap()
 }
 
-fn inside(fabric: &Fabric, host: usize, args: &[&str]) -> Output {
+fn elecctl_on(fabric: &Fabric, host: usize, args: &[&str]) -> Output {
     let netns = fabric.host(host).netns().path();
     elecctl(&[&["--netns", netns.to_str().unwrap()], args].concat())
 }
 
 #[test]
-fn the_doctor_needs_no_privileges() {
+fn doctor_needs_no_privileges() {
     let output = elecctl(&["doctor"]);
     assert!(output.status.success(), "{}", text(&output));
     assert!(text(&output).contains("backend of `auto`"), "{}", text(&output));
@@ -45,7 +45,7 @@ fn the_doctor_needs_no_privileges() {
 }
 
 #[test]
-fn mistakes_have_exit_codes_and_words() {
+fn errors_have_exit_codes_and_messages() {
     assert_eq!(elecctl(&[]).status.code(), Some(2));
     assert_eq!(elecctl(&["doctor", "--colour"]).status.code(), Some(2));
     let output = elecctl(&["doctor", "--interface", "eth-none"]);
@@ -57,20 +57,20 @@ fn mistakes_have_exit_codes_and_words() {
 }
 
 #[test]
-fn status_tells_who_is_attached() {
-    if !privileged("status_tells_who_is_attached") {
+fn status_lists_endpoints() {
+    if !privileged("status_lists_endpoints") {
         return;
     }
     let fabric = fabric(2, Family::V4);
-    let output = inside(&fabric, 0, &["status"]);
+    let output = elecctl_on(&fabric, 0, &["status"]);
     assert!(text(&output).contains("no Electrode programs"), "{}", text(&output));
 
     let mut endpoints = group(&fabric, 2, |c| c.backend = Backend::Ebpf);
-    let mut seen = Seen::default();
+    let mut seen = Recorder::default();
     endpoints[0].elec_broadcast(&round(2, 1, 0, 1), b"x").unwrap();
     seen.until(&mut endpoints[0], "a quorum", |s| s.quorums == [1]);
 
-    let output = inside(&fabric, 1, &["status", "--json"]);
+    let output = elecctl_on(&fabric, 1, &["status", "--json"]);
     let status: serde_json::Value =
         serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{e}: {}", text(&output)));
     let endpoint = &status["endpoints"][0];
@@ -86,28 +86,28 @@ fn status_tells_who_is_attached() {
         endpoint["attachments"].as_array().unwrap().iter().map(|a| a["program"].as_str().unwrap()).collect();
     assert_eq!(programs, ["elec_rx_tc", "elec_tx"]);
 
-    let output = inside(&fabric, 0, &["status"]);
+    let output = elecctl_on(&fabric, 0, &["status"]);
     assert!(text(&output).contains("lead, epoch 1"), "{}", text(&output));
-    // The doctor sees the programs, too.
-    let output = inside(&fabric, 0, &["doctor"]);
+    // `doctor` also lists the programs.
+    let output = elecctl_on(&fabric, 0, &["doctor"]);
     let report = text(&output);
     assert!(report.contains("elec_tx (Electrode)") && report.contains("virtual device (veth)"), "{report}");
 }
 
 #[test]
-fn the_doctor_asks_for_a_route_until_there_is_one_that_the_kernel_keeps() {
-    if !privileged("the_doctor_asks_for_a_route_until_there_is_one_that_the_kernel_keeps") {
+fn doctor_advises_route_until_one_is_cacheable() {
+    if !privileged("doctor_advises_route_until_one_is_cacheable") {
         return;
     }
     const ADVICE: &str = "ip route append 239.192.69.67 dev eth0";
     let fabric = fabric(2, Family::V4);
-    let asks = |fabric: &Fabric, host| text(&inside(fabric, host, &["doctor"])).contains(ADVICE);
-    assert!(asks(&fabric, 0));
+    let advises = |fabric: &Fabric, host| text(&elecctl_on(fabric, host, &["doctor"])).contains(ADVICE);
+    assert!(advises(&fabric, 0));
     command(fabric.host(0).netns(), "ip route add default via 10.76.0.2");
-    assert!(asks(&fabric, 0));
+    assert!(advises(&fabric, 0));
     command(fabric.host(0).netns(), ADVICE);
-    assert!(!asks(&fabric, 0) && asks(&fabric, 1));
-    assert!(!asks(&fabric.with_multicast_routes().unwrap(), 1));
+    assert!(!advises(&fabric, 0) && advises(&fabric, 1));
+    assert!(!advises(&fabric.with_multicast_routes().unwrap(), 1));
 }
 
 #[test]
@@ -123,22 +123,22 @@ fn every_mechanism_is_listed_by_its_name() {
     ] {
         let endpoint = open(&fabric, 2, 0, &|c| (c.backend, c.hook, c.tc) = (Backend::Ebpf, hook, mechanism));
         for command in ["status", "doctor"] {
-            let output = text(&inside(&fabric, 0, &[command]));
+            let output = text(&elecctl_on(&fabric, 0, &[command]));
             assert!(output.contains(expected), "{command}: no {expected} in\n{output}");
         }
         drop(endpoint);
         // Another test that starts a process holds all descriptors for a moment, between fork and exec.
         wait_until(&format!("nothing is left after {expected}"), || {
-            text(&inside(&fabric, 0, &["status"])).contains("no Electrode programs")
+            text(&elecctl_on(&fabric, 0, &["status"])).contains("no Electrode programs")
         });
         assert!(!tc_shows_clsact(&fabric), "after {expected}");
     }
 }
 
-/// On a BPF file system of its own, mounted where no other process sees it.
+/// Uses a private BPF file system.
 #[test]
-fn kept_logs_are_removed_when_asked_for() {
-    if !privileged("kept_logs_are_removed_when_asked_for") {
+fn pinned_logs_are_removed_only_on_request() {
+    if !privileged("pinned_logs_are_removed_only_on_request") {
         return;
     }
     let script = r#"
@@ -175,7 +175,7 @@ fn watch_ends_with_ctrl_c() {
     }
     let child = Command::new(ELECCTL).arg("watch").stdout(Stdio::piped()).spawn().unwrap();
     let pid = child.id() as i32;
-    // The signals are blocked before the first look, and a signal before that would kill it: give it time.
+    // An earlier signal would kill the process.
     wait_until("watch blocks SIGINT", || {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         let blocked = status.lines().find_map(|l| l.strip_prefix("SigBlk:")).unwrap_or("0").trim().to_owned();
@@ -187,7 +187,6 @@ fn watch_ends_with_ctrl_c() {
     assert_eq!((output.status.code(), output.status.signal()), (Some(0), None));
 }
 
-/// Live: totals that grow, rates a second, where the endpoint is and whose, and its end.
 #[test]
 fn watch_follows_the_counters() {
     if !privileged("watch_follows_the_counters") {
@@ -203,12 +202,12 @@ fn watch_follows_the_counters() {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let (mut seen, mut op) = (Seen::default(), 0);
+    let (mut seen, mut op) = (Recorder::default(), 0);
     let status = loop {
         op += 1;
         endpoints[0].elec_broadcast(&round(2, op, op - 1, 1), b"x").unwrap();
         seen.until(&mut endpoints[0], "a quorum", |s| s.quorums.last() == Some(&op));
-        // The follower's log has room again.
+        // Polling frees the follower's log slots.
         seen.poll(&mut endpoints[1]);
         if let Some(status) = child.try_wait().unwrap() {
             break status;
@@ -216,14 +215,18 @@ fn watch_follows_the_counters() {
     };
     assert!(status.success());
     let output = String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap();
-    let looks: Vec<serde_json::Value> =
+    let samples: Vec<serde_json::Value> =
         output.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(looks.len(), 5, "{output}");
-    let endpoint = |look: usize| &looks[look]["endpoints"][0];
-    for (number, look) in looks.iter().enumerate() {
-        assert_eq!((&look["schema"], &look["netns"]), (&1.into(), &netns.inode().unwrap().into()), "{look}");
+    assert_eq!(samples.len(), 5, "{output}");
+    let endpoint = |sample: usize| &samples[sample]["endpoints"][0];
+    for (number, sample) in samples.iter().enumerate() {
+        assert_eq!(
+            (&sample["schema"], &sample["netns"]),
+            (&1.into(), &netns.inode().unwrap().into()),
+            "{sample}"
+        );
         let endpoint = endpoint(number);
-        assert!(endpoint["rates"]["tx_ack"].as_f64().unwrap() > 0.0, "{look}");
+        assert!(endpoint["rates"]["tx_ack"].as_f64().unwrap() > 0.0, "{sample}");
         assert_eq!((&endpoint["gate"]["state"], &endpoint["gate"]["view"]), (&"follow".into(), &0.into()));
         let attachment = &endpoint["attachments"][0];
         assert_eq!((&attachment["interface"], &attachment["hook"]), (&"eth0".into(), &"tcx".into()));
@@ -231,11 +234,11 @@ fn watch_follows_the_counters() {
         assert_eq!(endpoint["owners"]["processes"][0]["pid"], std::process::id());
     }
     for (path, name) in [("counters", "tx_ack"), ("gate", "op")] {
-        let at = |look| endpoint(look)[path][name].as_u64().unwrap();
-        assert!((1..5).all(|look| at(look) > at(look - 1)), "{path} {name}: {output}");
+        let at = |sample| endpoint(sample)[path][name].as_u64().unwrap();
+        assert!((1..5).all(|sample| at(sample) > at(sample - 1)), "{path} {name}: {output}");
     }
 
-    // For people: the same, and news of an endpoint that ends.
+    // The text output has the same facts, and reports an endpoint that closes.
     let mut child = Command::new(ELECCTL)
         .arg("--netns")
         .arg(netns.path())
@@ -265,13 +268,13 @@ fn child_that_is_killed() {
     let mut endpoint = electrode::Endpoint::open(config).unwrap();
     endpoint.gate().lead(View(0), OpNumber(0)).unwrap();
     loop {
-        endpoint.wait(std::time::Duration::from_millis(50), electrode::endpoint::Patience::Eager).unwrap();
+        endpoint.wait(std::time::Duration::from_millis(50), electrode::endpoint::WakePolicy::Eager).unwrap();
         endpoint.elec_poll_message(16, &mut |_| {}).unwrap();
     }
 }
 
-/// Kills a leader whose programs are clsact filters on host 0, and its guard, when `living` has looked at it.
-fn crash(fabric: &Fabric, living: impl FnOnce(u32)) {
+/// Starts a leader with clsact filters on host 0, runs the callback, and then kills the leader and its guard.
+fn crash(fabric: &Fabric, while_alive: impl FnOnce(u32)) {
     let addresses: Vec<_> = members(fabric, 2).iter().map(ToString::to_string).collect();
     let mut victim = fabric
         .host(0)
@@ -283,9 +286,9 @@ fn crash(fabric: &Fabric, living: impl FnOnce(u32)) {
         .spawn()
         .unwrap();
     wait_until("the victim leads", || status(fabric).contains("lead, epoch 1"));
-    living(victim.id());
+    while_alive(victim.id());
     for guard in guards_of(victim.id()) {
-        // SAFETY: numbers; a child of a process that we started and that has not waited for it.
+        // SAFETY: the call takes no pointers.
         assert_eq!(unsafe { libc::kill(guard as i32, libc::SIGKILL) }, 0);
     }
     wait_until("the guard's end", || guards_of(victim.id()).is_empty());
@@ -294,7 +297,7 @@ fn crash(fabric: &Fabric, living: impl FnOnce(u32)) {
 }
 
 fn status(fabric: &Fabric) -> String {
-    text(&inside(fabric, 0, &["status"]))
+    text(&elecctl_on(fabric, 0, &["status"]))
 }
 
 fn tc(fabric: &Fabric, args: &str) -> String {
@@ -308,22 +311,22 @@ fn tc_shows_clsact(fabric: &Fabric) -> bool {
 }
 
 #[test]
-fn detach_removes_what_a_crash_left() {
-    if !privileged("detach_removes_what_a_crash_left") {
+fn detach_removes_orphaned_filters() {
+    if !privileged("detach_removes_orphaned_filters") {
         return;
     }
     let fabric = fabric(2, Family::V4);
     crash(&fabric, |pid| {
         // A living owner's filters stay.
-        let output = inside(&fabric, 0, &["detach"]);
+        let output = elecctl_on(&fabric, 0, &["detach"]);
         assert!(output.status.success());
         assert!(text(&output).contains("nothing to remove"), "{}", text(&output));
         assert!(text(&output).contains(&format!("process {pid}")), "{}", text(&output));
         assert!(status(&fabric).contains("clsact ingress"), "{}", status(&fabric));
     });
     assert!(status(&fabric).contains("none: the process has exited"), "{}", status(&fabric));
-    // Until the lease has run out the owner might live where it cannot be seen.
-    wait_until("detach", || text(&inside(&fabric, 0, &["detach"])).contains("removed  "));
+    // `detach` waits for the gate lease, because the owner might be in another PID namespace.
+    wait_until("detach", || text(&elecctl_on(&fabric, 0, &["detach"])).contains("removed  "));
     assert!(status(&fabric).contains("no Electrode programs"), "{}", status(&fabric));
     assert!(!tc_shows_clsact(&fabric));
     // And an endpoint can be opened in its place.
@@ -331,20 +334,23 @@ fn detach_removes_what_a_crash_left() {
 }
 
 #[test]
-fn other_peoples_filters_stay() {
+fn detach_keeps_foreign_filters() {
     if !privileged("other_peoples_filters_stay") {
         return;
     }
     let fabric = fabric(2, Family::V4);
     tc(&fabric, "qdisc add dev eth0 clsact");
-    assert!(text(&inside(&fabric, 0, &["detach"])).contains("nothing to remove"));
-    assert!(tc(&fabric, "qdisc show dev eth0").contains("clsact"), "an empty qdisc of others is theirs");
+    assert!(text(&elecctl_on(&fabric, 0, &["detach"])).contains("nothing to remove"));
+    assert!(
+        tc(&fabric, "qdisc show dev eth0").contains("clsact"),
+        "a foreign qdisc stays even if it is empty"
+    );
 
     // `return -1`: go on with the next filter.
     tc(&fabric, "filter add dev eth0 ingress pref 7 bpf bytecode 1,6\t0\t0\t4294967295");
     let before = tc(&fabric, "filter show dev eth0 ingress");
     crash(&fabric, |_| ());
-    wait_until("detach", || text(&inside(&fabric, 0, &["detach"])).contains("removed  "));
+    wait_until("detach", || text(&elecctl_on(&fabric, 0, &["detach"])).contains("removed  "));
     assert_eq!(tc(&fabric, "filter show dev eth0 ingress"), before);
     assert!(tc(&fabric, "qdisc show dev eth0").contains("clsact"), "it has a filter on it");
 }

@@ -1,4 +1,4 @@
-//! Faults on virtual cables: each does what it says, in the direction that was asked for, and nothing else.
+//! Tests of the fabric's fault injection.
 
 use std::net::UdpSocket;
 use std::time::Duration;
@@ -9,8 +9,8 @@ use electrode::fabric::{Fabric, FabricError, Family, Faults, LinkFaults};
 
 const PORT: u16 = 7000;
 
-/// A fabric whose hosts know each other's hardware addresses, a socket each.
-fn site(hosts: usize, family: Family) -> (Fabric, Vec<UdpSocket>) {
+/// Returns a fabric with static neighbour entries, and a socket on each host.
+fn setup(hosts: usize, family: Family) -> (Fabric, Vec<UdpSocket>) {
     let fabric = fabric(hosts, family);
     let open = |i: usize| {
         fabric.pin_neighbours(i).unwrap();
@@ -24,7 +24,7 @@ fn site(hosts: usize, family: Family) -> (Fabric, Vec<UdpSocket>) {
 }
 
 fn send(fabric: &Fabric, sockets: &[UdpSocket], from: usize, to: usize, number: u32) {
-    // As long as a packet may be, so that all of it is carried.
+    // A nearly full frame would reveal truncation.
     let payload: Vec<u8> = number.to_be_bytes().into_iter().cycle().take(1400).collect();
     sockets[from].send_to(&payload, (fabric.host(to).addr(), PORT)).unwrap();
 }
@@ -37,22 +37,22 @@ fn receive(socket: &UdpSocket) -> u32 {
     u32::from_be_bytes(number)
 }
 
-/// Everything that arrives before the number that is sent last, over a cable without faults.
+/// Returns the numbers that arrive before the marker `last`.
 fn receive_until(socket: &UdpSocket, last: u32) -> Vec<u32> {
     std::iter::from_fn(|| Some(receive(socket)).filter(|number| *number != last)).collect()
 }
 
-fn only(faults: &Faults, from: usize, to: usize, link: LinkFaults) {
+fn set_only(faults: &Faults, from: usize, to: usize, link: LinkFaults) {
     faults.heal().unwrap();
     faults.set(from, to, &link).unwrap();
 }
 
 #[test]
-fn a_cut_lets_nothing_through_in_one_direction() {
-    if !privileged("a_cut_lets_nothing_through_in_one_direction") {
+fn cut_drops_one_direction() {
+    if !privileged("cut_drops_one_direction") {
         return;
     }
-    let (fabric, sockets) = site(3, Family::V4);
+    let (fabric, sockets) = setup(3, Family::V4);
     let faults = fabric.faults().unwrap();
     faults.cut(0, 1).unwrap();
     for number in 1..=10 {
@@ -70,32 +70,32 @@ fn a_cut_lets_nothing_through_in_one_direction() {
 }
 
 #[test]
-fn so_many_are_lost_as_are_counted() {
-    if !privileged("so_many_are_lost_as_are_counted") {
+fn losses_match_counter() {
+    if !privileged("losses_match_counter") {
         return;
     }
-    let (fabric, sockets) = site(2, Family::V4);
+    let (fabric, sockets) = setup(2, Family::V4);
     let faults = fabric.faults().unwrap();
-    only(&faults, 0, 1, LinkFaults { loss: 0.3, ..LinkFaults::default() });
+    set_only(&faults, 0, 1, LinkFaults { loss: 0.3, ..LinkFaults::default() });
     let mut arrived = 0;
-    // In parts that a socket's buffer holds.
-    for part in 0..40 {
+    // Send in bursts that fit in the socket's buffer.
+    for burst in 0..40 {
         faults.set(0, 1, &LinkFaults { loss: 0.3, ..LinkFaults::default() }).unwrap();
-        (0..25).for_each(|number| send(&fabric, &sockets, 0, 1, part * 25 + number));
+        (0..25).for_each(|number| send(&fabric, &sockets, 0, 1, burst * 25 + number));
         faults.heal().unwrap();
         send(&fabric, &sockets, 0, 1, 9999);
         arrived += receive_until(&sockets[1], 9999).len();
     }
     let lost = faults.counts().unwrap().lost as usize;
     assert_eq!(arrived + lost, 1000);
-    // Fair dice leave this range once in a universe.
+    // This range spans ten standard deviations on each side.
     assert!((150..450).contains(&lost), "{lost} of 1000");
 }
 
 fn copies(family: Family) {
-    let (fabric, sockets) = site(2, family);
+    let (fabric, sockets) = setup(2, family);
     let faults = fabric.faults().unwrap();
-    only(&faults, 0, 1, LinkFaults { duplication: 1.0, ..LinkFaults::default() });
+    set_only(&faults, 0, 1, LinkFaults { duplication: 1.0, ..LinkFaults::default() });
     for number in 0..20 {
         send(&fabric, &sockets, 0, 1, number);
         assert_eq!([receive(&sockets[1]), receive(&sockets[1])], [number, number]);
@@ -107,27 +107,27 @@ fn copies(family: Family) {
 }
 
 #[test]
-fn a_copy_is_the_same_packet_over_ipv4() {
-    if privileged("a_copy_is_the_same_packet_over_ipv4") {
+fn duplicates_are_identical_over_ipv4() {
+    if privileged("duplicates_are_identical_over_ipv4") {
         copies(Family::V4);
     }
 }
 
 #[test]
-fn a_copy_is_the_same_packet_over_ipv6() {
-    if privileged("a_copy_is_the_same_packet_over_ipv6") {
+fn duplicates_are_identical_over_ipv6() {
+    if privileged("duplicates_are_identical_over_ipv6") {
         copies(Family::V6);
     }
 }
 
-fn held_frames_arrive_once_in_another_order(family: Family) {
-    let (fabric, sockets) = site(3, family);
+fn delay_reorders(family: Family) {
+    let (fabric, sockets) = setup(3, family);
     let faults = fabric.faults().unwrap();
     faults.set_delay(Duration::ZERO..=Duration::from_millis(20));
     for link in
         [LinkFaults { delay: 1.0, ..LinkFaults::default() }, LinkFaults { delay: 0.5, ..Default::default() }]
     {
-        only(&faults, 0, 1, link);
+        set_only(&faults, 0, 1, link);
         let before = faults.counts().unwrap();
         (0..60).for_each(|number| send(&fabric, &sockets, 0, 1, number));
         let mut arrived: Vec<u32> = (0..60).map(|_| receive(&sockets[1])).collect();
@@ -137,7 +137,7 @@ fn held_frames_arrive_once_in_another_order(family: Family) {
         let counts = faults.counts().unwrap();
         let delayed = counts.delayed - before.delayed;
         assert!(if link.delay == 1.0 { delayed >= 60 } else { (10..50).contains(&delayed) }, "{delayed}");
-        // Nobody else hears any of it.
+        // No other host receives the delayed frames.
         assert_eq!(counts.released, counts.delayed);
         send(&fabric, &sockets, 0, 2, 7);
         assert_eq!(receive(&sockets[2]), 7);
@@ -145,29 +145,29 @@ fn held_frames_arrive_once_in_another_order(family: Family) {
 }
 
 #[test]
-fn held_frames_arrive_once_in_another_order_over_ipv4() {
-    if privileged("held_frames_arrive_once_in_another_order_over_ipv4") {
-        held_frames_arrive_once_in_another_order(Family::V4);
+fn delay_reorders_over_ipv4() {
+    if privileged("delay_reorders_over_ipv4") {
+        delay_reorders(Family::V4);
     }
 }
 
 #[test]
-fn held_frames_arrive_once_in_another_order_over_ipv6() {
-    if privileged("held_frames_arrive_once_in_another_order_over_ipv6") {
-        held_frames_arrive_once_in_another_order(Family::V6);
+fn delay_reorders_over_ipv6() {
+    if privileged("delay_reorders_over_ipv6") {
+        delay_reorders(Family::V6);
     }
 }
 
 #[test]
-fn all_of_it_at_once_loses_and_copies_what_is_counted() {
-    if !privileged("all_of_it_at_once_loses_and_copies_what_is_counted") {
+fn combined_faults_match_counters() {
+    if !privileged("combined_faults_match_counters") {
         return;
     }
-    let (fabric, sockets) = site(2, Family::V4);
+    let (fabric, sockets) = setup(2, Family::V4);
     let faults = fabric.faults().unwrap();
     faults.set_delay(Duration::ZERO..=Duration::from_millis(2));
-    only(&faults, 0, 1, LinkFaults { loss: 0.2, duplication: 0.2, delay: 0.3, cut: false });
-    // In parts that a socket's buffer holds.
+    set_only(&faults, 0, 1, LinkFaults { loss: 0.2, duplication: 0.2, delay: 0.3, cut: false });
+    // Send in bursts that fit in the socket's buffer.
     for _ in 0..5 {
         let before = faults.counts().unwrap();
         (0..20).for_each(|number| send(&fabric, &sockets, 0, 1, number));
@@ -176,9 +176,9 @@ fn all_of_it_at_once_loses_and_copies_what_is_counted() {
             receive(&sockets[1]);
         }
     }
-    // Nothing of it is left over.
+    // No further frame arrives.
     faults.heal().unwrap();
-    wait_until("all held frames are let go", || {
+    wait_until("all delayed frames are released", || {
         let counts = faults.counts().unwrap();
         counts.released >= counts.delayed
     });
@@ -191,7 +191,7 @@ fn faults_end_with_their_handle() {
     if !privileged("faults_end_with_their_handle") {
         return;
     }
-    let (fabric, sockets) = site(2, Family::V4);
+    let (fabric, sockets) = setup(2, Family::V4);
     let faults = fabric.faults().unwrap();
     faults.cut(0, 1).unwrap();
     drop(faults);
@@ -200,11 +200,11 @@ fn faults_end_with_their_handle() {
 }
 
 #[test]
-fn wrong_faults_are_refused_with_their_value() {
-    if !privileged("wrong_faults_are_refused_with_their_value") {
+fn invalid_faults_are_rejected() {
+    if !privileged("invalid_faults_are_rejected") {
         return;
     }
-    let (fabric, _sockets) = site(2, Family::V4);
+    let (fabric, _sockets) = setup(2, Family::V4);
     let faults = fabric.faults().unwrap();
     for (result, word) in [
         (faults.set(0, 2, &LinkFaults::default()), "no host 2"),

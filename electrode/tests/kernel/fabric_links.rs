@@ -11,8 +11,8 @@ use crate::common::privileged;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
-fn a_tcp_stream_is_delayed_limited_and_counted() {
-    if !privileged("a_tcp_stream_is_delayed_limited_and_counted") {
+fn tcp_stream_is_delayed_limited_and_counted() {
+    if !privileged("tcp_stream_is_delayed_limited_and_counted") {
         return;
     }
     // A busy machine only makes the transfer slower, so the lower bounds always hold.

@@ -1,15 +1,15 @@
-//! The gate under fire: two CPUs append while user space freezes, drains and reopens (U1, U2, U6, U8).
+//! Stress tests of the gate: two CPUs append while user space freezes, drains and reopens it (U1, U2, U6, U8).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use crate::common::actor::{Actor, Prepare, QUIET};
-use crate::common::group::{PORT, Seen, open, round};
+use crate::common::group::{PORT, Recorder, open, round};
 use crate::common::hosts::{DEADLINE, fabric, pin_to_cpu};
+use crate::common::mock_peer::{MockPeer, Prepare, QUIET};
 use crate::common::stress::{
-    Front, Next, assert_unique_payload, grow_receive_buffer, pauses, spin, unique_payload,
+    Next, Progress, assert_unique_payload, grow_receive_buffer, pauses, spin, unique_payload,
 };
 use crate::common::{StopOnDrop, privileged};
 use electrode::abi::Verdict;
@@ -18,50 +18,50 @@ use electrode::fabric::Family;
 use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::{Endpoint, Event};
 
-/// More than there are epochs, so that they wrap.
+/// Enough for the epoch to wrap.
 const FREEZES: u64 = 10_000;
-/// Small enough for slots to be used again and again, also across openings.
+/// Small enough that slots are reused, within and across epochs.
 const LOG_SLOTS: u32 = 128;
 
-/// The two senders, what came back to them, and when to stop.
-struct Fire {
-    leader: Actor,
+/// The state shared by the two senders and the thread that collects acks.
+struct Load {
+    leader: MockPeer,
     to: SocketAddr,
-    front: Front,
+    progress: Progress,
     stop: AtomicBool,
 }
 
-impl Fire {
-    /// One sender: the ops that come next, as fast as it can. Both send the same ops with different bytes.
-    fn hammer(&self, sender: u64, backwards: bool) {
+impl Load {
+    /// Sends the next ops as fast as possible. Both senders use the same ops with different payloads.
+    fn hammer(&self, sender: u64, reorder: bool) {
         pin_to_cpu(sender as usize);
         let (mut packet, mut last) = (sender, (0, 0));
         while !self.stop.load(Ordering::Relaxed) {
-            let Next { view, acked, op } = self.front.after(&mut last);
-            // Backwards in small steps: out of order, so that user space must take the log over.
-            let op = if backwards && sender == 1 { acked + 1 + (3 - op % 4) } else { op };
+            let Next { view, acked, op } = self.progress.advance(&mut last);
+            // Reversing small groups of ops forces user space to append them.
+            let op = if reorder && sender == 1 { acked + 1 + (3 - op % 4) } else { op };
             let payload = unique_payload(view, op, packet);
             let prepare = Prepare { view, tag: packet, payload, ..Prepare::op(op) };
-            // A full buffer loses the packet; there are more.
+            // A packet that is lost to a full buffer is sent again later.
             let _ = self.leader.socket.send_to(&self.leader.datagram(&prepare), self.to);
             packet += 2;
         }
     }
 
-    /// Runs `owner` on this thread while both CPUs send, and stops them whatever becomes of it.
-    fn during<T>(&self, backwards: bool, owner: impl FnOnce() -> T) -> T {
+    /// Runs `owner` on this thread while both CPUs send.
+    fn during<T>(&self, reorder: bool, owner: impl FnOnce() -> T) -> T {
         std::thread::scope(|scope| {
             let _stop = StopOnDrop(&self.stop);
             for sender in 0..2 {
-                scope.spawn(move || self.hammer(sender, backwards));
+                scope.spawn(move || self.hammer(sender, reorder));
             }
-            scope.spawn(|| self.front.listen(&self.leader, &self.stop));
+            scope.spawn(|| self.progress.collect_acks(&self.leader, &self.stop));
             owner()
         })
     }
 }
 
-/// What the follower was handed, checked as it comes (C6).
+/// Verifies the follower's log as it is drained (C6).
 #[derive(Default)]
 struct Drained {
     last: u64,
@@ -69,7 +69,7 @@ struct Drained {
 }
 
 impl Drained {
-    fn take(&mut self, event: &Event<'_>) {
+    fn record(&mut self, event: &Event<'_>) {
         if let Event::Logged { view, first, last, payload } = event {
             assert_eq!(first.0, self.last + 1, "the log has a hole or a repetition");
             assert_eq!(first, last);
@@ -80,15 +80,15 @@ impl Drained {
     }
 }
 
-fn follower_under_fire(test: impl FnOnce(&Fire, &mut Endpoint)) {
+fn with_loaded_follower(test: impl FnOnce(&Load, &mut Endpoint)) {
     let fabric = fabric(2, Family::V4);
-    let leader = Actor::new(&fabric, 0);
-    // The last ack of an opening is the one that matters: none may be lost for want of room.
+    let leader = MockPeer::new(&fabric, 0);
+    // The last ack of each epoch matters most, so none may be dropped.
     grow_receive_buffer(&leader.socket);
-    let fire = Fire {
+    let load = Load {
         leader,
         to: (fabric.host(1).addr(), PORT).into(),
-        front: Front::default(),
+        progress: Progress::default(),
         stop: AtomicBool::new(false),
     };
     let adjust = |c: &mut EndpointConfig| {
@@ -96,45 +96,45 @@ fn follower_under_fire(test: impl FnOnce(&Fire, &mut Endpoint)) {
         c.offloads = Offloads { fast_ack: true, ..Offloads::NONE };
         c.log_slots = LOG_SLOTS;
     };
-    test(&fire, &mut open(&fabric, 2, 1, &adjust));
+    test(&load, &mut open(&fabric, 2, 1, &adjust));
 }
 
-/// C8: each opening has a view of its own, so that an ack tells under which opening it was given.
+/// Each epoch has its own view, so an ack identifies its epoch (C8).
 #[test]
-fn no_ack_that_the_drain_did_not_return() {
-    if !privileged("no_ack_that_the_drain_did_not_return") {
+fn drain_covers_every_ack() {
+    if !privileged("drain_covers_every_ack") {
         return;
     }
-    follower_under_fire(|fire, follower| {
+    with_loaded_follower(|load, follower| {
         let mut drained = Drained::default();
-        let mut held = BTreeMap::new();
-        fire.during(false, || {
+        let mut tails = BTreeMap::new();
+        load.during(false, || {
             for (view, pause) in (0..FREEZES).zip(pauses()) {
-                // Of this opening alone: how long they take together is the machine's affair.
-                let since = Instant::now();
+                // The deadline is per epoch, because the total time depends on the machine.
+                let started = Instant::now();
                 follower.gate().follow(View(view), ReplicaId(0), OpNumber(drained.last)).unwrap();
-                fire.front.set(view, drained.last);
+                load.progress.set(view, drained.last);
                 let base = drained.last;
                 // Mostly user space only drains; sometimes it appends and acknowledges as well (U8).
                 let budget = if view % 4 == 0 { 64 } else { 0 };
                 while drained.last == base {
                     assert!(
-                        since.elapsed() < DEADLINE,
+                        started.elapsed() < DEADLINE,
                         "nothing logged in view {view}: {:?}",
                         follower.stats()
                     );
-                    follower.elec_poll_message(budget, &mut |event| drained.take(&event)).unwrap();
+                    follower.elec_poll_message(budget, &mut |event| drained.record(&event)).unwrap();
                 }
                 spin(pause);
-                let last = follower.gate().freeze(&mut |event| drained.take(&event)).unwrap();
+                let last = follower.gate().freeze(&mut |event| drained.record(&event)).unwrap();
                 assert_eq!(last.0, drained.last);
-                held.insert(view, last.0);
+                tails.insert(view, last.0);
             }
         });
-        let acked = fire.front.acked();
-        assert!(acked.len() as u64 > FREEZES / 10 * 9, "only {} openings were acknowledged in", acked.len());
+        let acked = load.progress.acked();
+        assert!(acked.len() as u64 > FREEZES / 10 * 9, "only {} epochs had acks", acked.len());
         for (view, op) in &acked {
-            assert!(*op <= held[view], "view {view}: op {op} was acked, the drain returned {}", held[view]);
+            assert!(*op <= tails[view], "view {view}: op {op} was acked, the drain returned {}", tails[view]);
         }
         let stats = follower.stats().unwrap();
         assert!(stats.kernel(Verdict::TxAck) >= FREEZES / 2, "{stats:?}");
@@ -144,40 +144,40 @@ fn no_ack_that_the_drain_did_not_return() {
     });
 }
 
-/// U8: user space takes the log over whenever something came out of order, and gives it back.
+/// User space appends out-of-order ops and then hands the log back to the kernel (U8).
 #[test]
 fn two_appenders_never_overlap() {
     if !privileged("two_appenders_never_overlap") {
         return;
     }
-    follower_under_fire(|fire, follower| {
+    with_loaded_follower(|load, follower| {
         let mut drained = Drained::default();
         follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
-        let mut taken_over = 0;
-        fire.during(true, || {
-            while taken_over < 100 || drained.ops < 1000 {
-                let (since, before) = (Instant::now(), (taken_over, drained.ops));
-                while (taken_over, drained.ops) == before {
-                    assert!(since.elapsed() < DEADLINE, "only {} ops: {:?}", drained.ops, follower.stats());
+        let mut user_appends = 0;
+        load.during(true, || {
+            while user_appends < 100 || drained.ops < 1000 {
+                let (started, before) = (Instant::now(), (user_appends, drained.ops));
+                while (user_appends, drained.ops) == before {
+                    assert!(started.elapsed() < DEADLINE, "only {} ops: {:?}", drained.ops, follower.stats());
                     for _ in 0..64 {
-                        follower.elec_poll_message(256, &mut |event| drained.take(&event)).unwrap();
+                        follower.elec_poll_message(256, &mut |event| drained.record(&event)).unwrap();
                     }
-                    taken_over = follower.stats().unwrap().taken_over;
+                    user_appends = follower.stats().unwrap().taken_over;
                 }
             }
         });
-        let held = follower.gate().freeze(&mut |event| drained.take(&event)).unwrap();
-        let acked = fire.front.acked()[&0];
-        assert!(acked <= held.0, "op {acked} was acked, the drain returned {held}");
+        let tail = follower.gate().freeze(&mut |event| drained.record(&event)).unwrap();
+        let acked = load.progress.acked()[&0];
+        assert!(acked <= tail.0, "op {acked} was acked, the drain returned {tail}");
         let stats = follower.stats().unwrap();
         assert!(stats.logged_by_kernel > 0 && stats.logged_by_user > 0, "{stats:?}");
         assert_eq!(stats.logged_by_kernel + stats.logged_by_user, drained.ops);
     });
 }
 
-/// L8: acks of an earlier opening do not count in a later one, whoever counts.
+/// This holds whether the kernel or user space counts (L8).
 #[test]
-fn old_votes_die_with_the_opening() {
+fn acks_of_earlier_epoch_do_not_count() {
     if !privileged("old_votes_die_with_the_opening") {
         return;
     }
@@ -187,10 +187,10 @@ fn old_votes_die_with_the_opening() {
             c.backend = Backend::Ebpf;
             c.offloads = Offloads { quorum, ..Offloads::NONE };
         });
-        let followers = [1, 2].map(|i| Actor::new(&fabric, i));
+        let followers = [1, 2].map(|i| MockPeer::new(&fabric, i));
         let to = leader.local_addr();
         let quorums = |leader: &mut Endpoint, expect: &[u64]| {
-            let mut seen = Seen::default();
+            let mut seen = Recorder::default();
             if expect.is_empty() {
                 std::thread::sleep(QUIET);
                 seen.poll(leader);

@@ -1,13 +1,13 @@
-//! The guard of clsact filters: it removes what a killed process leaves, and keeps nothing of that process alive.
+//! Tests of the guard process, which removes the clsact filters of a killed process.
 
-use crate::common::actor::{Actor, receive, socket};
-use crate::common::counting::{Counting, Seat};
+use crate::common::bpf_objects::{BpfObjects, hook_listing};
+use crate::common::counting::{AttachPoint, PacketCounter};
 use crate::common::foreign::command;
 use crate::common::group::{PORT, members};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
+use crate::common::mock_peer::{MockPeer, receive, socket};
 use crate::common::privileged;
-use crate::common::traces::{Held, shown};
-use crate::common::victim::{Attachment, Victim, config, guards_even_dead, guards_of};
+use crate::common::victim::{Attachment, Victim, config, guards_including_zombies, guards_of};
 use electrode::Endpoint;
 use electrode::fabric::{Fabric, Family};
 use electrode_testkit::by_tier;
@@ -19,13 +19,13 @@ fn status(pid: u32, field: &str) -> String {
     line.expect("the field").trim().to_owned()
 }
 
-/// Nobody runs `elecctl detach`: filters and a qdisc of ours go with the process, and strangers' stay.
+/// Only our own filters and qdisc are removed, without `elecctl detach`.
 #[test]
-fn sigkill_takes_clsact_filters_along() {
-    if !privileged("sigkill_takes_clsact_filters_along") {
+fn filters_are_removed_after_sigkill() {
+    if !privileged("filters_are_removed_after_sigkill") {
         return;
     }
-    // On an interface without the qdisc, with an empty one of somebody else, and with one that is used.
+    // The interface has no qdisc, an empty third-party one, or one with third-party filters.
     for foreign in ["", "clsact", "clsact and filters"] {
         let fabric = fabric(2, Family::V4);
         fabric.pin_neighbours(0).unwrap();
@@ -33,143 +33,143 @@ fn sigkill_takes_clsact_filters_along() {
         if !foreign.is_empty() {
             command(netns, "tc qdisc add dev eth0 clsact");
         }
-        let seats = [Seat::ClsactIngress, Seat::ClsactEgress];
-        let attach = |seat| Counting::attach(netns, seat, "eth0");
-        let strangers: Vec<_> =
-            seats.into_iter().filter(|_| foreign.contains("filters")).map(attach).collect();
-        let before = shown(netns);
-        let leader = Actor::new(&fabric, 0);
+        let points = [AttachPoint::ClsactIngress, AttachPoint::ClsactEgress];
+        let attach = |point| PacketCounter::attach(netns, point, "eth0");
+        let counters: Vec<_> =
+            points.into_iter().filter(|_| foreign.contains("filters")).map(attach).collect();
+        let before = hook_listing(netns);
+        let leader = MockPeer::new(&fabric, 0);
         let victim = Victim::start(&fabric, 2, 1, Attachment::Clsact);
-        let held = Held::by_process(netns, victim.pid());
-        held.assert_whole(Attachment::Clsact);
+        let objects = BpfObjects::by_process(netns, victim.pid());
+        objects.assert_complete(Attachment::Clsact);
         leader.prepare_ops(members(&fabric, 2)[1], [1]);
         assert_eq!(leader.acks_up_to(1), [1]);
 
         victim.kill();
-        wait_until("the guard removes the filters", || shown(netns) == before);
-        wait_until("the kernel lets go", || held.is_gone());
-        let counts: Vec<_> = strangers.iter().map(Counting::count).collect();
-        // Past ours there is nobody any more who would take it.
+        wait_until("the guard removes the filters", || hook_listing(netns) == before);
+        wait_until("the objects are freed", || objects.are_freed());
+        let counts: Vec<_> = counters.iter().map(PacketCounter::count).collect();
+        // No program consumes the Prepare any more.
         let next = socket(fabric.host(1), PORT);
         leader.prepare_ops(members(&fabric, 2)[1], [2]);
         let (_, from) = receive(&next, DEADLINE).expect("the packet passes");
         next.send_to(b"?", from).unwrap();
-        for (stranger, before) in strangers.iter().zip(counts) {
-            assert!(stranger.count() > before, "{:?} does not run", stranger.seat);
+        for (counter, before) in counters.iter().zip(counts) {
+            assert!(counter.count() > before, "{:?} does not run", counter.point);
         }
     }
 }
 
-/// A qdisc of ours that somebody else uses by now is theirs.
 #[test]
-fn a_qdisc_that_others_use_stays() {
-    if !privileged("a_qdisc_that_others_use_stays") {
+fn qdisc_with_foreign_filters_stays() {
+    if !privileged("qdisc_with_foreign_filters_stays") {
         return;
     }
     let fabric = fabric(2, Family::V4);
     let netns = fabric.host(1).netns();
     let victim = Victim::start(&fabric, 2, 1, Attachment::Clsact);
-    let stranger = Counting::attach(netns, Seat::ClsactEgress, "eth0");
-    let id = format!(" id {} ", stranger.id);
+    let counter = PacketCounter::attach(netns, AttachPoint::ClsactEgress, "eth0");
+    let id = format!(" id {} ", counter.id);
     victim.kill();
-    let filters =
-        || ["ingress", "egress"].map(|half| command(netns, &format!("tc filter show dev eth0 {half}")));
-    wait_until("ours are gone", || filters().iter().all(|shown| !shown.contains("elec_")));
-    // The guard ends when it is done.
-    wait_until("the guard's end", || !guard_in(&fabric));
+    let filters = || {
+        ["ingress", "egress"].map(|direction| command(netns, &format!("tc filter show dev eth0 {direction}")))
+    };
+    wait_until("ours are gone", || filters().iter().all(|listing| !listing.contains("elec_")));
+    wait_until("the guard exits", || !guard_in(&fabric));
     assert!(filters()[1].contains(&id), "{:?}", filters());
 }
 
-/// A supervisor starts a replica again as soon as it has died: the guard of the dead one, which is still at its work,
-/// takes nothing of the successor's along, and the successor comes up.
+/// A supervisor restarts a replica at once, while the old guard is still cleaning up.
 #[test]
-fn a_successor_keeps_its_filters() {
-    if !privileged("a_successor_keeps_its_filters") {
+fn restarted_process_keeps_its_filters() {
+    if !privileged("restarted_process_keeps_its_filters") {
         return;
     }
     // Fewer where the machine is emulated.
-    let lives = std::env::var("ELECTRODE_CYCLES").map_or(by_tier(8, 30), |value| value.parse().unwrap());
+    let restarts = std::env::var("ELECTRODE_CYCLES").map_or(by_tier(8, 30), |value| value.parse().unwrap());
     let fabric = fabric(2, Family::V4);
     fabric.pin_neighbours(0).unwrap();
     let netns = fabric.host(1).netns();
-    let before = shown(netns);
+    let before = hook_listing(netns);
     let mut victim = Victim::start(&fabric, 2, 1, Attachment::Clsact);
-    for life in 1..=lives {
-        let [dead] = guards_of(victim.pid())[..] else { panic!("a guard") };
+    for restart in 1..=restarts {
+        let [old_guard] = guards_of(victim.pid())[..] else { panic!("a guard") };
         victim.kill();
         victim = Victim::start(&fabric, 2, 1, Attachment::Clsact);
-        wait_until("the end of the guard of the dead", || !is_guard(dead));
-        Held::in_namespace(netns).assert_whole(Attachment::Clsact);
-        // A life knows nothing of the ones before it.
-        let leader = Actor::new(&fabric, 0);
+        wait_until("the old guard exits", || !is_guard(old_guard));
+        BpfObjects::in_namespace(netns).assert_complete(Attachment::Clsact);
+        // Each process starts with an empty log.
+        let leader = MockPeer::new(&fabric, 0);
         leader.prepare_ops(members(&fabric, 2)[1], [1]);
-        assert_eq!(leader.acks_up_to(1), [1], "life {life}");
+        assert_eq!(leader.acks_up_to(1), [1], "restart {restart}");
     }
     victim.kill();
-    // A qdisc that one life made for another one's filters is nobody's in the end.
+    // The qdisc may remain, if its creator exited while the next process was already using it.
     wait_until("all are gone", || {
-        let mut now = shown(netns);
+        let mut now = hook_listing(netns);
         now[0] =
             now[0].lines().filter(|line| !line.contains("clsact")).map(|line| format!("{line}\n")).collect();
         now == before && !guard_in(&fabric)
     });
 }
 
-/// Whether this is a guard that can still do something: whoever reaps the dead takes its time.
+/// Excludes zombies, which init may take a while to reap.
 fn is_guard(pid: u32) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/status"))
         .is_ok_and(|status| status.contains("Name:\telec-guard") && !status.contains("State:\tZ"))
 }
 
-/// A process that forks does not lend gate and log to its child.
+/// A child must not have access to the gate or the log.
 #[test]
-fn a_fork_has_no_maps() {
-    if !privileged("a_fork_has_no_maps") {
+fn maps_are_not_inherited_by_fork() {
+    if !privileged("maps_are_not_inherited_by_fork") {
         return;
     }
     let fabric = fabric(2, Family::V4);
     let victim = Victim::start(&fabric, 2, 1, Attachment::Clsact);
     let smaps = std::fs::read_to_string(format!("/proc/{}/smaps", victim.pid())).unwrap();
-    // `VmFlags: ... dc ...` (do not copy on fork) ends what is said of a mapping.
-    let (mut name, mut kept, mut lent) = ("", 0, 0);
+    // `VmFlags` is the last line of each mapping. Its flag `dc` means "do not copy on fork".
+    let (mut name, mut private, mut inherited) = ("", 0, 0);
     for line in smaps.lines() {
         match line.strip_prefix("VmFlags:") {
-            Some(flags) if name.contains("bpf-map") && flags.split(' ').any(|flag| flag == "dc") => kept += 1,
-            Some(_) if name.contains("bpf-map") => lent += 1,
+            Some(flags) if name.contains("bpf-map") && flags.split(' ').any(|flag| flag == "dc") => {
+                private += 1
+            }
+            Some(_) if name.contains("bpf-map") => inherited += 1,
             None if line.contains('-') && line.contains(" 00:") => name = line,
             _ => {}
         }
     }
-    assert!(kept >= 5, "control, configuration, keys, rounds, slots: {kept} are not lent");
-    assert!(lent <= 2, "{lent} are lent; the doorbell alone may be, which libbpf has mapped");
+    assert!(private >= 5, "control, configuration, keys, rounds, slots: {private} are private");
+    assert!(inherited <= 2, "{inherited} are inherited; only the doorbell, which libbpf maps, may be");
 }
 
-/// What somebody put where ours was is not ours, whatever its number.
+/// The replacement has the same handle and priority as our filter had.
 #[test]
-fn a_filter_in_the_place_of_ours_stays() {
-    if !privileged("a_filter_in_the_place_of_ours_stays") {
+fn replaced_filter_is_not_removed() {
+    if !privileged("replaced_filter_is_not_removed") {
         return;
     }
     let fabric = fabric(2, Family::V4);
     let netns = fabric.host(1).netns();
     let victim = Victim::start(&fabric, 2, 1, Attachment::Clsact);
-    let shown = || command(netns, "tc filter show dev eth0 ingress");
-    let ours = shown();
+    let listing = || command(netns, "tc filter show dev eth0 ingress");
+    let ours = listing();
     let after = |word: &str| {
         let mut words = ours.split_whitespace().skip_while(|w| *w != word).skip(1);
         words.next().unwrap_or_else(|| panic!("no {word} in {ours}"))
     };
-    let place = format!("dev eth0 ingress pref {} handle {} bpf", after("pref"), after("handle"));
-    command(netns, &format!("tc filter del {place}"));
+    let selector = format!("dev eth0 ingress pref {} handle {} bpf", after("pref"), after("handle"));
+    command(netns, &format!("tc filter del {selector}"));
     // `return -1`: go on with the next filter.
-    let add: Vec<_> = ["filter", "add"].into_iter().chain(place.split(' ')).collect();
+    let add: Vec<_> = ["filter", "add"].into_iter().chain(selector.split(' ')).collect();
     let bytecode = ["da", "bytecode", "1,6 0 0 4294967295"];
     let output = netns.command("tc").args(add).args(bytecode).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let theirs = shown();
+    let theirs = listing();
     victim.kill();
-    wait_until("the guard's end", || !guard_in(&fabric));
-    assert_eq!(shown(), theirs);
+    wait_until("the guard exits", || !guard_in(&fabric));
+    assert_eq!(listing(), theirs);
     assert_eq!(command(netns, "tc filter show dev eth0 egress"), "");
 }
 
@@ -184,10 +184,10 @@ fn guard_in(fabric: &Fabric) -> bool {
     })
 }
 
-/// It keeps one capability and two sockets: no program, map, link, file or terminal lives on through it.
+/// The guard keeps only one capability and two sockets.
 #[test]
-fn the_guard_holds_nothing_of_its_owner() {
-    if !privileged("the_guard_holds_nothing_of_its_owner") {
+fn guard_inherits_nothing() {
+    if !privileged("guard_inherits_nothing") {
         return;
     }
     const CAP_NET_ADMIN: u64 = 1 << 12;
@@ -210,37 +210,37 @@ fn the_guard_holds_nothing_of_its_owner() {
     assert_eq!((status(guard, "NoNewPrivs"), status(guard, "Threads")), ("1".into(), "1".into()));
 }
 
-/// Whoever ends a service asks all of its processes, and Ctrl-C reaches the group: the guard stays for its owner.
+/// A service manager signals all of a service's processes, and Ctrl-C signals the process group.
 #[test]
-fn the_guard_outlives_a_request_to_end() {
-    if !privileged("the_guard_outlives_a_request_to_end") {
+fn guard_ignores_termination_signals() {
+    if !privileged("guard_ignores_termination_signals") {
         return;
     }
     let fabric = fabric(2, Family::V4);
     let netns = fabric.host(1).netns();
-    let before = shown(netns);
+    let before = hook_listing(netns);
     let victim = Victim::start(&fabric, 2, 1, Attachment::Clsact);
     let [guard] = guards_of(victim.pid())[..] else { panic!("a guard") };
     for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGHUP, libc::SIGQUIT] {
-        // SAFETY: numbers; a child of a process that we started.
+        // SAFETY: the call takes no pointers.
         assert_eq!(unsafe { libc::kill(guard as i32, signal) }, 0);
     }
-    // SAFETY: a number.
+    // SAFETY: the calls take no pointers.
     assert_ne!(unsafe { libc::getpgid(guard as i32) }, unsafe { libc::getpgid(victim.pid() as i32) });
     assert_eq!(guards_of(victim.pid()), [guard]);
     victim.kill();
-    wait_until("it still does its work", || shown(netns) == before);
+    wait_until("the guard removes the filters", || hook_listing(netns) == before);
 }
 
-/// Closing in order leaves neither filters nor a process, not even a dead one; nor does losing the guard first.
+/// Closing leaves no filter, process or zombie, even if the guard was killed first.
 #[test]
-fn the_guard_ends_with_the_last_endpoint() {
-    if !isolated() || !privileged("the_guard_ends_with_the_last_endpoint") {
+fn guard_exits_with_last_endpoint() {
+    if !isolated() || !privileged("guard_exits_with_last_endpoint") {
         return;
     }
     let fabric = fabric(2, Family::V4);
     let netns = fabric.host(1).netns();
-    let before = shown(netns);
+    let before = hook_listing(netns);
     let open = |port| {
         let mut config = config(members(&fabric, 2), 1, Attachment::Clsact);
         config.members.iter_mut().for_each(|member| member.set_port(port));
@@ -253,15 +253,15 @@ fn the_guard_ends_with_the_last_endpoint() {
             let guards = guards_of(std::process::id());
             assert!(!guards.is_empty());
             for guard in guards {
-                // SAFETY: numbers; our own child.
+                // SAFETY: the call takes no pointers.
                 assert_eq!(unsafe { libc::kill(guard as i32, libc::SIGKILL) }, 0);
             }
         }
         drop(first);
-        Held::in_namespace(netns).assert_whole(Attachment::Clsact);
+        BpfObjects::in_namespace(netns).assert_complete(Attachment::Clsact);
         drop(second);
-        assert_eq!(shown(netns), before, "guard lost: {lose_guard}");
+        assert_eq!(hook_listing(netns), before, "guard lost: {lose_guard}");
         assert!(!guard_in(&fabric));
     }
-    assert_eq!(guards_even_dead(std::process::id()), [0u32; 0], "a child was not waited for");
+    assert_eq!(guards_including_zombies(std::process::id()), [0u32; 0], "a child was not waited for");
 }

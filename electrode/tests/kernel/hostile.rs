@@ -1,12 +1,12 @@
-//! Wrong and forged packets against the kernel programs: counted, not acknowledged, not logged (F1, F4, L2).
+//! The programs count invalid and forged packets, and neither log nor acknowledge them (F1, F4, L2).
 
 use std::net::SocketAddr;
 
-use crate::common::actor::{Actor, Prepare, socket};
 use crate::common::capture::{Capture, Tap};
 use crate::common::foreign::command;
-use crate::common::group::{PORT, Seen, members, open, round};
+use crate::common::group::{PORT, Recorder, members, open, round};
 use crate::common::hosts::{fabric, wait_until};
+use crate::common::mock_peer::{MockPeer, Prepare, socket};
 use crate::common::privileged;
 use electrode::abi::{Header, Verdict};
 use electrode::config::{Backend, EndpointConfig};
@@ -27,16 +27,22 @@ fn count(endpoint: &Endpoint, verdict: Verdict) -> u64 {
     endpoint.stats().unwrap().kernel(verdict)
 }
 
-/// Every datagram brings its verdict, nothing is answered, nothing is logged.
-fn refused(actor: &Actor, datagrams: &[Vec<u8>], endpoint: &mut Endpoint, verdict: Verdict, seen: &mut Seen) {
+/// Asserts that every datagram gets `verdict`, and that none is acknowledged or logged.
+fn assert_rejected(
+    peer: &MockPeer,
+    datagrams: &[Vec<u8>],
+    endpoint: &mut Endpoint,
+    verdict: Verdict,
+    seen: &mut Recorder,
+) {
     let before = count(endpoint, verdict);
     for datagram in datagrams {
-        actor.socket.send_to(datagram, endpoint.local_addr()).unwrap();
+        peer.socket.send_to(datagram, endpoint.local_addr()).unwrap();
     }
     wait_until(verdict.name(), || count(endpoint, verdict) == before + datagrams.len() as u64);
     let logged = seen.log.len();
     seen.poll(endpoint);
-    assert_eq!(actor.acks_so_far(), [0u64; 0], "{} is answered", verdict.name());
+    assert_eq!(peer.acks_so_far(), [0u64; 0], "{} is answered", verdict.name());
     assert_eq!(seen.log.len(), logged, "{} is logged", verdict.name());
 }
 
@@ -47,43 +53,45 @@ fn edited(datagram: &[u8], edit: impl Fn(&mut Header)) -> Vec<u8> {
 }
 
 #[test]
-fn another_configuration_is_told_and_not_heard() {
-    if !privileged("another_configuration_is_told_and_not_heard") {
+fn config_mismatch_is_reported_and_ignored() {
+    if !privileged("config_mismatch_is_reported_and_ignored") {
         return;
     }
     let fabric = fabric(N, Family::V4);
-    let (leader, mut endpoint, mut seen) = (Actor::new(&fabric, 0), follower(&fabric), Seen::default());
+    let (leader, mut endpoint, mut seen) =
+        (MockPeer::new(&fabric, 0), follower(&fabric), Recorder::default());
     let prepare = leader.datagram(&Prepare::op(1));
     let wrong = [
         edited(&prepare, |h| h.config_hash = 1.into()),
         edited(&prepare, |h| h.group = 2.into()),
         edited(&prepare, |h| (h.group, h.config_hash) = (2.into(), 1.into())),
     ];
-    refused(&leader, &wrong, &mut endpoint, Verdict::PassConfig, &mut seen);
-    seen.until(&mut endpoint, "being told", |s| s.misconfigured == 3);
+    assert_rejected(&leader, &wrong, &mut endpoint, Verdict::PassConfig, &mut seen);
+    seen.until(&mut endpoint, "the Misconfigured events", |s| s.misconfigured == 3);
     leader.prepare_ops(endpoint.local_addr(), [1]);
     assert_eq!(leader.acks_up_to(1), [1]);
 }
 
 #[test]
-fn nobody_but_the_leader_prepares() {
-    if !privileged("nobody_but_the_leader_prepares") {
+fn only_leader_can_prepare() {
+    if !privileged("only_leader_can_prepare") {
         return;
     }
     for family in [Family::V4, Family::V6] {
         let fabric = fabric(N, family);
-        let (leader, mut endpoint, mut seen) = (Actor::new(&fabric, 0), follower(&fabric), Seen::default());
+        let (leader, mut endpoint, mut seen) =
+            (MockPeer::new(&fabric, 0), follower(&fabric), Recorder::default());
         let prepare = leader.datagram(&Prepare::op(1));
         let claims = |sender: u8| edited(&prepare, |h| h.sender = sender);
         let commit = leader.origin.commit(View(0), Default::default(), OpNumber(9), ReplicaSet::EMPTY);
-        // From the leader's own address, as somebody else.
+        // The leader's address with another sender ID.
         let others = [1, 2, 3, 4, 31, 32, 0xff].map(claims);
-        refused(&leader, &others, &mut endpoint, Verdict::DropSource, &mut seen);
-        // As the leader, from elsewhere: another member's address, another port of the leader's host. And as
-        // oneself, a member that does not lead.
-        for forger in [Actor::new(&fabric, 2), Actor::at(socket(fabric.host(0), PORT + 1), 0)] {
+        assert_rejected(&leader, &others, &mut endpoint, Verdict::DropSource, &mut seen);
+        // The leader's ID from another host or port, and a member that is not the leader.
+        for forger in [MockPeer::new(&fabric, 2), MockPeer::with_socket(socket(fabric.host(0), PORT + 1), 0)]
+        {
             let forged = [prepare.clone(), commit.as_bytes().to_vec(), claims(2)];
-            refused(&forger, &forged, &mut endpoint, Verdict::DropSource, &mut seen);
+            assert_rejected(&forger, &forged, &mut endpoint, Verdict::DropSource, &mut seen);
         }
         assert_eq!(
             (seen.commit, endpoint.last_leader_ns()),
@@ -94,23 +102,24 @@ fn nobody_but_the_leader_prepares() {
         assert_eq!(leader.acks_up_to(1), [1]);
         assert_ne!(endpoint.last_leader_ns(), 0);
         // Older and newer views.
-        let held = endpoint.gate().freeze(&mut |event| seen.take(&event)).unwrap();
-        endpoint.gate().follow(View(5), ReplicaId(0), held).unwrap();
+        let tail = endpoint.gate().freeze(&mut |event| seen.record(&event)).unwrap();
+        endpoint.gate().follow(View(5), ReplicaId(0), tail).unwrap();
         let view = |view| leader.datagram(&Prepare { view, ..Prepare::op(2) });
-        refused(&leader, &[view(0), view(4)], &mut endpoint, Verdict::DropViewOld, &mut seen);
-        refused(&leader, &[view(6)], &mut endpoint, Verdict::PassViewNew, &mut seen);
+        assert_rejected(&leader, &[view(0), view(4)], &mut endpoint, Verdict::DropViewOld, &mut seen);
+        assert_rejected(&leader, &[view(6)], &mut endpoint, Verdict::PassViewNew, &mut seen);
         leader.socket.send_to(&view(5), endpoint.local_addr()).unwrap();
         assert_eq!(leader.acks_up_to(2), [2]);
     }
 }
 
 #[test]
-fn a_wrong_checksum_is_not_believed() {
-    if !privileged("a_wrong_checksum_is_not_believed") {
+fn bad_checksum_is_dropped() {
+    if !privileged("bad_checksum_is_dropped") {
         return;
     }
     let fabric = fabric(N, Family::V4);
-    let (leader, mut endpoint, mut seen) = (Actor::new(&fabric, 0), follower(&fabric), Seen::default());
+    let (leader, mut endpoint, mut seen) =
+        (MockPeer::new(&fabric, 0), follower(&fabric), Recorder::default());
     let to = endpoint.local_addr();
     let from = SocketAddr::new(fabric.host(0).addr(), PORT);
     let macs = [fabric.host(0).mac(), fabric.host(1).mac()];
@@ -137,16 +146,16 @@ fn a_wrong_checksum_is_not_believed() {
     assert_eq!(leader.acks_so_far(), [0u64; 0]);
 }
 
-/// L2: who may vote, and in which life.
+/// Acks count only from a member's own address and expected incarnation (L2).
 #[test]
-fn forged_votes_do_not_count() {
-    if !privileged("forged_votes_do_not_count") {
+fn forged_acks_do_not_count() {
+    if !privileged("forged_acks_do_not_count") {
         return;
     }
     let fabric = fabric(N + 1, Family::V4);
     let mut leader = open(&fabric, N, 0, &|c: &mut EndpointConfig| c.backend = Backend::Ebpf);
     let epoch = leader.gate().lead(View(0), OpNumber(0)).unwrap();
-    let (to, mut seen) = (leader.local_addr(), Seen::default());
+    let (to, mut seen) = (leader.local_addr(), Recorder::default());
     leader.elec_broadcast(&round(N, 1, 0, 2), b"x").unwrap();
     leader.flush().unwrap();
     let prepare = Prepare { leader_epoch: epoch.0, ..Prepare::op(1) };
@@ -158,67 +167,66 @@ fn forged_votes_do_not_count() {
         assert_eq!(seen.quorums, [0u64; 0], "{}", verdict.name());
     };
 
-    let [one, outsider] = [1, N].map(|i| Actor::new(&fabric, i));
-    // Member 1 in the name of all others, the leader's included; a host that is no member in anybody's.
+    let [peer1, non_member] = [1, N].map(|i| MockPeer::new(&fabric, i));
+    // Member 1 and a non-member use other sender IDs, including the leader's.
     expect(&mut leader, Verdict::DropSource, 2 * 5, &|| {
-        for forger in [&one, &outsider] {
-            for name in [0, 2, 3, N, 31] {
-                let claimed = Actor::at(forger.socket.try_clone().unwrap(), name);
+        for forger in [&peer1, &non_member] {
+            for id in [0, 2, 3, N, 31] {
+                let claimed = MockPeer::with_socket(forger.socket.try_clone().unwrap(), id);
                 claimed.ack(to, &prepare, 1);
             }
         }
     });
-    let mut reborn = Actor::at(one.socket.try_clone().unwrap(), 1);
-    reborn.origin.incarnation = 2;
-    expect(&mut leader, Verdict::DropVoteStranger, 1, &|| reborn.ack(to, &prepare, 1));
-    expect(&mut leader, Verdict::DropVote, 1, &|| one.ack(to, &prepare, 1));
-    expect(&mut leader, Verdict::DropVoteRepeated, 3, &|| (0..3).for_each(|_| one.ack(to, &prepare, 1)));
+    let mut restarted = MockPeer::with_socket(peer1.socket.try_clone().unwrap(), 1);
+    restarted.origin.incarnation = 2;
+    expect(&mut leader, Verdict::DropVoteStranger, 1, &|| restarted.ack(to, &prepare, 1));
+    expect(&mut leader, Verdict::DropVote, 1, &|| peer1.ack(to, &prepare, 1));
+    expect(&mut leader, Verdict::DropVoteRepeated, 3, &|| (0..3).for_each(|_| peer1.ack(to, &prepare, 1)));
     expect(&mut leader, Verdict::DropVoteStale, 2, &|| {
-        one.ack(to, &Prepare { tag: 9, ..prepare.clone() }, 1);
-        one.ack(to, &Prepare { leader_epoch: epoch.0 + 1, ..prepare.clone() }, 1);
+        peer1.ack(to, &Prepare { tag: 9, ..prepare.clone() }, 1);
+        peer1.ack(to, &Prepare { leader_epoch: epoch.0 + 1, ..prepare.clone() }, 1);
     });
     expect(&mut leader, Verdict::DropViewOld, 0, &|| ());
-    // Another life counts from when the leader says so, and the old one no longer.
+    // After `expect_incarnation`, only the new incarnation counts.
     leader.expect_incarnation(ReplicaId(2), 7);
-    let mut two = Actor::new(&fabric, 2);
-    expect(&mut leader, Verdict::DropVoteStranger, 1, &|| two.ack(to, &prepare, 1));
-    two.origin.incarnation = 7;
-    two.ack(to, &prepare, 1);
+    let mut peer2 = MockPeer::new(&fabric, 2);
+    expect(&mut leader, Verdict::DropVoteStranger, 1, &|| peer2.ack(to, &prepare, 1));
+    peer2.origin.incarnation = 7;
+    peer2.ack(to, &prepare, 1);
     seen.until(&mut leader, "the quorum", |s| s.quorums == [1]);
     assert_eq!((leader.acked(ReplicaId(1)).0, leader.acked(ReplicaId(3)).0), (1, 0));
 }
 
 #[test]
-fn nothing_too_large_is_on_the_wire() {
-    if !privileged("nothing_too_large_is_on_the_wire") {
+fn oversized_payload_is_not_sent() {
+    if !privileged("oversized_payload_is_not_sent") {
         return;
     }
-    for (family, room) in [(Family::V4, 1392), (Family::V6, 1372)] {
+    for (family, limit) in [(Family::V4, 1392), (Family::V6, 1372)] {
         let fabric = fabric(N, family);
         fabric.pin_neighbours(0).unwrap();
         let mut leader = open(&fabric, N, 0, &|c: &mut EndpointConfig| c.backend = Backend::Ebpf);
         leader.gate().lead(View(0), OpNumber(0)).unwrap();
-        assert_eq!(leader.payload_bytes_max(), room);
+        assert_eq!(leader.payload_bytes_max(), limit);
         let wire = Capture::new(fabric.switch(), "port0", Tap::Wire);
-        let error = leader.elec_broadcast(&round(N, 1, 0, 1), &vec![1; room + 1]).unwrap_err();
+        let error = leader.elec_broadcast(&round(N, 1, 0, 1), &vec![1; limit + 1]).unwrap_err();
         assert!(matches!(error, Error::TooLarge { .. }), "{error}");
-        assert!(leader.broadcast_message(ReplicaSet::all(N), &vec![1; room + 1]).is_err());
+        assert!(leader.broadcast_message(ReplicaSet::all(N), &vec![1; limit + 1]).is_err());
         leader.flush().unwrap();
         let udp = |f: &crate::common::capture::Frame| {
             (1..N).any(|i| f.datagram(SocketAddr::new(fabric.host(i).addr(), PORT)).is_some())
         };
         assert!(!wire.frames().iter().any(udp));
-        leader.elec_broadcast(&round(N, 1, 0, 1), &vec![1; room]).unwrap();
+        leader.elec_broadcast(&round(N, 1, 0, 1), &vec![1; limit]).unwrap();
         leader.flush().unwrap();
         let copies = wire.matching(N - 1, udp);
         assert!(copies.iter().all(|copy| copy.bytes.len() == 1514), "a full frame, and no fragment");
     }
 }
 
-/// The interface's own MTU is what counts.
 #[test]
-fn a_small_mtu_is_respected() {
-    if !privileged("a_small_mtu_is_respected") {
+fn small_mtu_limits_payload() {
+    if !privileged("small_mtu_limits_payload") {
         return;
     }
     let fabric = fabric(2, Family::V4);
@@ -226,11 +234,11 @@ fn a_small_mtu_is_respected() {
     let endpoint = open(&fabric, 2, 1, &|c: &mut EndpointConfig| c.backend = Backend::Ebpf);
     assert_eq!(endpoint.payload_bytes_max(), 600 - 108);
     drop(endpoint);
-    // The other member may have a wider one, and send more: it is taken, and what leaves here is cut by the stack.
+    // A peer may have a larger MTU. Its payloads are accepted, and the stack fragments ours.
     let mut config = EndpointConfig::new(members(&fabric, 2), ReplicaId(1));
     config.payload_bytes_max = Some(1392);
     let endpoint = open_at(&fabric, config).unwrap();
-    assert_eq!((endpoint.payload_bytes_max(), endpoint.payload_bytes_whole()), (1392, 492));
+    assert_eq!((endpoint.payload_bytes_max(), endpoint.path_payload_bytes()), (1392, 492));
 }
 
 fn open_at(fabric: &Fabric, config: EndpointConfig) -> electrode::Result<Endpoint> {
@@ -238,8 +246,8 @@ fn open_at(fabric: &Fabric, config: EndpointConfig) -> electrode::Result<Endpoin
 }
 
 #[test]
-fn auto_says_that_a_peer_is_local() {
-    if !privileged("auto_says_that_a_peer_is_local") {
+fn local_peer_disables_ebpf() {
+    if !privileged("local_peer_disables_ebpf") {
         return;
     }
     let fabric = fabric(2, Family::V4);
@@ -255,15 +263,15 @@ fn auto_says_that_a_peer_is_local() {
 }
 
 #[test]
-fn an_interface_that_cannot_have_the_fast_path_is_refused() {
-    if !privileged("an_interface_that_cannot_have_the_fast_path_is_refused") {
+fn non_ethernet_interface_is_rejected() {
+    if !privileged("non_ethernet_interface_is_rejected") {
         return;
     }
     let fabric = fabric(2, Family::V4);
     let mut config = EndpointConfig::new(members(&fabric, 2), ReplicaId(1));
     config.backend = Backend::Ebpf;
     config.interface = Some("lo".into());
-    let text = open_at(&fabric, config.clone()).err().expect("nothing comes there").to_string();
+    let text = open_at(&fabric, config.clone()).err().expect("lo is rejected").to_string();
     assert!(text.contains("lo is not an Ethernet interface"), "{text}");
     config.interface = Some("eth0".into());
     assert_eq!(open_at(&fabric, config).unwrap().choice().backend, "ebpf");

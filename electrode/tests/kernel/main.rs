@@ -3,11 +3,9 @@
 #[path = "../common/mod.rs"]
 mod common;
 
-mod answers;
 mod authenticated;
 mod broadcast;
 mod bypassed;
-mod carrier;
 mod coexist;
 #[cfg(feature = "cli")]
 mod cycles;
@@ -18,20 +16,22 @@ mod elecctl;
 mod fabric_faults;
 mod fabric_links;
 mod gate;
+mod gso;
 mod guard;
 mod hammer;
 mod hostile;
-mod kept;
 mod leftovers;
 mod native_xdp;
 mod neighbours;
 mod netem;
 mod offloads;
+mod on_the_wire;
+mod pinned_log;
 mod privileges;
-mod restless;
+mod read_cache;
 mod slow_path;
 mod stale_suffix;
-mod trains;
+mod thread_churn;
 mod two_threads;
 mod verifier;
 mod wake;

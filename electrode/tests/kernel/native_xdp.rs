@@ -1,11 +1,11 @@
-//! Native XDP on virtual hosts, which needs an XDP program at the other end of the cable as well.
+//! Tests of native XDP on veth, which also needs an XDP program on the peer end.
 
 use std::net::SocketAddr;
 
-use crate::common::actor::{Actor, Prepare};
 use crate::common::capture::{Capture, Tap};
-use crate::common::group::{PORT, Seen, all_until, group, open, round};
+use crate::common::group::{PORT, Recorder, group, open, poll_all_until, round};
 use crate::common::hosts::{fabric, pass_stubs, wait_until};
+use crate::common::mock_peer::{MockPeer, Prepare};
 use crate::common::privileged;
 use electrode::abi::Verdict;
 use electrode::config::{Backend, EndpointConfig, Hook};
@@ -26,16 +26,16 @@ fn ten_rounds(fabric: &Fabric, setting: &str) -> Vec<Endpoint> {
     let peers = ReplicaSet::all(N).without(ReplicaId(0));
     endpoints[0].send_commit(OpNumber(0), peers).unwrap();
     endpoints[0].flush().unwrap();
-    wait_until("neighbours are resolved", || endpoints[0].reached_by_carrier() == peers);
+    wait_until("neighbours are resolved", || endpoints[0].reached_by_broadcast() == peers);
 
     let sizes = [0, 1, 63, 511, endpoints[0].payload_bytes_max()];
     let payload = |op: u64| vec![op as u8; sizes[op as usize % sizes.len()]];
-    let mut seen: Vec<_> = (0..N).map(|_| Seen::default()).collect();
+    let mut seen: Vec<_> = (0..N).map(|_| Recorder::default()).collect();
     for op in 1..=10 {
-        // So that no lease runs out.
-        all_until(&mut endpoints, &mut seen, setting, |_| true);
+        // Polling renews the gate leases.
+        poll_all_until(&mut endpoints, &mut seen, setting, |_| true);
         endpoints[0].elec_broadcast(&round(N, op, op - 1, N as u32 - 1), &payload(op)).unwrap();
-        all_until(&mut endpoints, &mut seen, setting, |s| s.quorums.last() == Some(&op));
+        poll_all_until(&mut endpoints, &mut seen, setting, |s| s.quorums.last() == Some(&op));
     }
     endpoints[0].send_commit(OpNumber(10), peers).unwrap();
     endpoints[0].flush().unwrap();
@@ -46,11 +46,11 @@ fn ten_rounds(fabric: &Fabric, setting: &str) -> Vec<Endpoint> {
             assert_eq!((entry.first, entry.last, &entry.payload), (op, op, &payload(op)));
         }
         let stats = follower.stats().unwrap();
-        // What a lease that ran out all the same did not let through is the socket's.
-        let leased = stats.kernel(Verdict::PassLease);
-        let taken = stats.kernel(Verdict::TxAck) + stats.kernel(Verdict::DropCommit);
-        assert_eq!(taken + leased, 12, "{setting}: {stats:?}");
-        assert_eq!(stats.socket.received, leased, "{setting}: {stats:?}");
+        // If the gate lease expired anyway, the packet took the slow path.
+        let slow_path = stats.kernel(Verdict::PassLease);
+        let fast_path = stats.kernel(Verdict::TxAck) + stats.kernel(Verdict::DropCommit);
+        assert_eq!(fast_path + slow_path, 12, "{setting}: {stats:?}");
+        assert_eq!(stats.socket.received, slow_path, "{setting}: {stats:?}");
     }
     for endpoint in &endpoints {
         let stats = endpoint.stats().unwrap();
@@ -72,7 +72,7 @@ fn with_and_without_offload(family: Family) {
         let _stubs = pass_stubs(&fabric);
         let wire = Capture::new(fabric.switch(), "port1", Tap::Wire);
         let endpoints = ten_rounds(&fabric, &setting);
-        // Acks are whole as they leave the driver: nobody after it knows that something is missing.
+        // XDP_TX has no checksum offload, so acks must have complete checksums.
         let leader = endpoints[0].local_addr();
         let frames = wire.frames().into_iter().filter(|f| !f.outgoing);
         let acks: Vec<_> = frames.filter_map(|f| Some((f.datagram(leader)?, f))).collect();
@@ -109,10 +109,9 @@ fn ten_rounds_with_several_queues() {
     ten_rounds(&fabric, "two queues");
 }
 
-/// The stub comes off with its guard, and there is one XDP program an interface.
 #[test]
-fn the_stub_is_a_guard() {
-    if !privileged("the_stub_is_a_guard") {
+fn pass_stub_is_exclusive_and_detaches_on_drop() {
+    if !privileged("pass_stub_is_exclusive_and_detaches_on_drop") {
         return;
     }
     let fabric = fabric(2, Family::V4);
@@ -124,7 +123,7 @@ fn the_stub_is_a_guard() {
     let error = attach("port9").err().expect("not there").to_string();
     assert!(error.contains("no interface port9") && error.contains("port0"), "{error}");
 
-    let leader = Actor::new(&fabric, 0);
+    let leader = MockPeer::new(&fabric, 0);
     let to = SocketAddr::new(fabric.host(1).addr(), PORT);
     let mut follower = open(&fabric, 2, 1, &|c: &mut EndpointConfig| native(c));
     follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();

@@ -1,15 +1,13 @@
-//! Broadcasts and the neighbours' tables: a peer that is off, unresolved, moved or gone is no obstacle to the
-//! others, and is reached again as soon as the kernel knows where (L7).
+//! Broadcasts follow the neighbour table. A peer that is down, unresolved or moved does not affect the
+//! others, and gets copies again once it is resolved (L7).
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use crate::common::broadcaster::{
-    count, everybody_but_me, leader, payloads, receivers, resolve, skip_greeting,
-};
+use crate::common::broadcaster::{count, followers_of, leader, payloads, receivers, resolve, skip_greeting};
 use crate::common::capture::{Capture, Tap};
 use crate::common::foreign::command;
-use crate::common::group::{PORT, Seen, commit, group, round};
+use crate::common::group::{PORT, Recorder, commit, group, round};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::privileged;
 use electrode::Endpoint;
@@ -18,7 +16,7 @@ use electrode::config::{Backend, EndpointConfig};
 use electrode::fabric::Family;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
-/// Any one peer, the first and the last as well, is powered off: the others hold the op and it completes.
+/// Powers off each peer in turn. The others still complete the round.
 #[test]
 fn any_one_peer_may_be_powered_off() {
     if !privileged("any_one_peer_may_be_powered_off") {
@@ -27,31 +25,32 @@ fn any_one_peer_may_be_powered_off() {
     const N: usize = 5;
     let fabric = fabric(N, Family::V4);
     let mut endpoints = group(&fabric, N, |c| c.backend = Backend::Ebpf);
-    let peers = everybody_but_me(N);
+    let peers = followers_of(N);
     resolve(&mut endpoints[0], peers);
-    let mut seen: Vec<Seen> = (0..N).map(|_| Seen::default()).collect();
-    let poll_until = |endpoints: &mut Vec<Endpoint>, seen: &mut Vec<Seen>, done: &dyn Fn(&[Seen]) -> bool| {
-        let since = Instant::now();
-        while !done(seen) {
-            assert!(since.elapsed() < DEADLINE, "{seen:?}");
-            for (endpoint, seen) in endpoints.iter_mut().zip(seen.iter_mut()) {
-                seen.poll(endpoint);
+    let mut seen: Vec<Recorder> = (0..N).map(|_| Recorder::default()).collect();
+    let poll_until =
+        |endpoints: &mut Vec<Endpoint>, seen: &mut Vec<Recorder>, done: &dyn Fn(&[Recorder]) -> bool| {
+            let started = Instant::now();
+            while !done(seen) {
+                assert!(started.elapsed() < DEADLINE, "{seen:?}");
+                for (endpoint, seen) in endpoints.iter_mut().zip(seen.iter_mut()) {
+                    seen.poll(endpoint);
+                }
             }
-        }
-    };
+        };
     for (op, dead) in (1..).zip(1..N) {
         fabric.set_host_link(dead, false).unwrap();
-        // Nothing has told the leader: the carrier is for everybody.
-        assert_eq!(endpoints[0].reached_by_carrier(), peers);
+        // The leader has not noticed, so it still copies to all peers.
+        assert_eq!(endpoints[0].reached_by_broadcast(), peers);
         let round = round(N, op, 0, N as u32 - 2);
         endpoints[0].elec_broadcast(&round, b"x").unwrap();
         poll_until(&mut endpoints, &mut seen, &|s| s[0].quorums.last() == Some(&op));
         assert_eq!(endpoints[0].acked(ReplicaId(dead as u8)).0, op - 1);
 
         fabric.set_host_link(dead, true).unwrap();
-        let since = Instant::now();
+        let started = Instant::now();
         while endpoints[0].acked(ReplicaId(dead as u8)).0 < op {
-            assert!(since.elapsed() < DEADLINE, "the peer is not heard of again");
+            assert!(started.elapsed() < DEADLINE, "the peer does not catch up");
             endpoints[0].resend(&round, ReplicaSet::EMPTY.with(ReplicaId(dead as u8)), b"x").unwrap();
             std::thread::sleep(Duration::from_millis(5));
             for (endpoint, seen) in endpoints.iter_mut().zip(&mut seen) {
@@ -64,10 +63,9 @@ fn any_one_peer_may_be_powered_off() {
     assert_eq!(seen[0].quorums, (1..N as u64).collect::<Vec<_>>());
 }
 
-/// The same for a peer that was off before anybody knew its hardware address.
 #[test]
-fn a_peer_that_was_never_resolved_stops_nobody() {
-    if !privileged("a_peer_that_was_never_resolved_stops_nobody") {
+fn unresolved_peer_does_not_block_others() {
+    if !privileged("unresolved_peer_does_not_block_others") {
         return;
     }
     const N: usize = 4;
@@ -76,9 +74,9 @@ fn a_peer_that_was_never_resolved_stops_nobody() {
         let mut leader = leader(&fabric, N);
         let receivers = receivers(&fabric, N);
         fabric.set_host_link(dead, false).unwrap();
-        let alive = everybody_but_me(N).without(ReplicaId(dead as u8));
+        let alive = followers_of(N).without(ReplicaId(dead as u8));
         resolve(&mut leader, alive);
-        leader.broadcast_message(everybody_but_me(N), b"two").unwrap();
+        leader.broadcast_message(followers_of(N), b"two").unwrap();
         leader.flush().unwrap();
         for (receiver, i) in receivers.iter().zip(1..) {
             let expected: &[&[u8]] = if i == dead { &[] } else { &[b"hello", b"two"] };
@@ -89,8 +87,8 @@ fn a_peer_that_was_never_resolved_stops_nobody() {
 }
 
 #[test]
-fn an_unresolved_neighbour_gets_a_unicast_send_and_then_the_carrier() {
-    if !privileged("an_unresolved_neighbour_gets_a_unicast_send_and_then_the_carrier") {
+fn neighbour_gets_unicast_until_resolved() {
+    if !privileged("neighbour_gets_unicast_until_resolved") {
         return;
     }
     const N: usize = 4;
@@ -98,28 +96,28 @@ fn an_unresolved_neighbour_gets_a_unicast_send_and_then_the_carrier() {
         let fabric = fabric(N, family);
         let mut leader = leader(&fabric, N);
         let receivers = receivers(&fabric, N);
-        let peers = everybody_but_me(N);
-        for turn in 0..3u64 {
-            assert_eq!(leader.reached_by_carrier(), ReplicaSet::EMPTY);
+        let peers = followers_of(N);
+        for iteration in 0..3u64 {
+            assert_eq!(leader.reached_by_broadcast(), ReplicaSet::EMPTY);
             resolve(&mut leader, peers);
             skip_greeting(&receivers);
-            assert_eq!(count(&leader, Verdict::Carrier), turn, "the first send is no carrier");
+            assert_eq!(count(&leader, Verdict::Carrier), iteration, "the first send is a unicast");
             let sent = leader.stats().unwrap().socket.sent;
-            leader.broadcast_message(peers, b"carried").unwrap();
+            leader.broadcast_message(peers, b"copied").unwrap();
             leader.flush().unwrap();
             assert_eq!(leader.stats().unwrap().socket.sent, sent + 1, "one send for all");
-            receivers.iter().for_each(|receiver| assert_eq!(payloads(receiver), [b"carried"]));
-            assert_eq!(count(&leader, Verdict::CloneSent), (turn + 1) * 3);
-            // Its neighbour table is its own: as after a long silence or a reset.
+            receivers.iter().for_each(|receiver| assert_eq!(payloads(receiver), [b"copied"]));
+            assert_eq!(count(&leader, Verdict::CloneSent), (iteration + 1) * 3);
+            // As after a long idle period or a link reset.
             fabric.flush_neighbours(0).unwrap();
-            wait_until("the words follow", || leader.reached_by_carrier().is_empty());
+            wait_until("the next hops are updated", || leader.reached_by_broadcast().is_empty());
         }
     }
 }
 
 #[test]
-fn a_neighbour_that_changes_its_mac_is_followed() {
-    if !privileged("a_neighbour_that_changes_its_mac_is_followed") {
+fn mac_change_is_followed() {
+    if !privileged("mac_change_is_followed") {
         return;
     }
     const N: usize = 3;
@@ -127,37 +125,37 @@ fn a_neighbour_that_changes_its_mac_is_followed() {
     let fabric = fabric(N, Family::V4);
     let mut leader = leader(&fabric, N);
     let receivers = receivers(&fabric, N);
-    resolve(&mut leader, everybody_but_me(N));
+    resolve(&mut leader, followers_of(N));
     skip_greeting(&receivers);
 
     command(fabric.host(2).netns(), "ip link set dev eth0 address 02:00:00:00:09:09");
-    // Anything that it sends makes it ask for the leader's address and thereby tell its own.
+    // Sending triggers an ARP request, which tells the leader the new MAC address.
     receivers[1].send_to(b"I am here now", (fabric.host(0).addr(), 9)).unwrap();
     let wire = Capture::new(fabric.switch(), "port0", Tap::Wire);
     let to = SocketAddr::new(fabric.host(2).addr(), PORT);
-    let since = Instant::now();
+    let started = Instant::now();
     loop {
-        assert!(since.elapsed() < DEADLINE, "copies still go to the old hardware address");
-        leader.broadcast_message(everybody_but_me(N), b"moved").unwrap();
+        assert!(started.elapsed() < DEADLINE, "copies still go to the old MAC address");
+        leader.broadcast_message(followers_of(N), b"moved").unwrap();
         leader.flush().unwrap();
         let copy = wire.matching(1, |f| !f.outgoing && f.datagram(to).is_some()).remove(0);
-        if copy.to_mac() == MAC {
+        if copy.destination_mac() == MAC {
             break;
         }
     }
     assert_eq!(payloads(&receivers[1]).last().unwrap(), b"moved");
-    assert_eq!(leader.reached_by_carrier(), everybody_but_me(N));
+    assert_eq!(leader.reached_by_broadcast(), followers_of(N));
 }
 
 #[test]
-fn a_neighbour_that_goes_away_is_followed() {
-    if !privileged("a_neighbour_that_goes_away_is_followed") {
+fn failed_neighbour_is_dropped() {
+    if !privileged("failed_neighbour_is_dropped") {
         return;
     }
     const N: usize = 4;
     let fabric = fabric(N, Family::V4);
-    // The kernel gives a neighbour up in a moment instead of seconds.
-    let impatient = || {
+    // Makes the kernel give up on a neighbour within milliseconds.
+    let shorten_timeouts = || {
         for (name, value) in [("delay_first_probe_time", "0"), ("ucast_solicit", "1"), ("mcast_solicit", "1")]
         {
             std::fs::write(format!("/proc/sys/net/ipv4/neigh/eth0/{name}"), value).unwrap();
@@ -165,22 +163,22 @@ fn a_neighbour_that_goes_away_is_followed() {
         std::fs::write("/proc/sys/net/ipv4/neigh/eth0/base_reachable_time_ms", "1").unwrap();
         std::fs::write("/proc/sys/net/ipv4/neigh/eth0/retrans_time_ms", "10").unwrap();
     };
-    fabric.host(0).netns().run(impatient).unwrap();
+    fabric.host(0).netns().run(shorten_timeouts).unwrap();
     let mut leader = leader(&fabric, N);
     let receivers = receivers(&fabric, N);
-    let (peers, alive) = (everybody_but_me(N), everybody_but_me(N).without(ReplicaId(2)));
+    let (peers, alive) = (followers_of(N), followers_of(N).without(ReplicaId(2)));
     resolve(&mut leader, peers);
     skip_greeting(&receivers);
 
     fabric.set_host_link(2, false).unwrap();
-    let since = Instant::now();
-    while leader.reached_by_carrier() != alive {
+    let started = Instant::now();
+    while leader.reached_by_broadcast() != alive {
         assert!(
-            since.elapsed() < DEADLINE,
+            started.elapsed() < DEADLINE,
             "a dead neighbour still counts: {:?}",
-            leader.reached_by_carrier()
+            leader.reached_by_broadcast()
         );
-        // Unicast, through the stack, which probes (L6).
+        // A unicast goes through the stack, which probes the neighbour (L6).
         leader.send_to_member(ReplicaId(2), b"?").unwrap();
         leader.flush().unwrap();
         std::thread::sleep(Duration::from_millis(5));
@@ -194,10 +192,10 @@ fn a_neighbour_that_goes_away_is_followed() {
     resolve(&mut leader, peers);
 }
 
-/// Between queueing and sending a neighbour may go: its copy is missed, the others get theirs.
+/// The neighbour entry disappears between queueing and sending.
 #[test]
-fn a_neighbour_lost_under_way_is_counted_and_told() {
-    if !privileged("a_neighbour_lost_under_way_is_counted_and_told") {
+fn neighbour_lost_before_flush_is_reported() {
+    if !privileged("neighbour_lost_before_flush_is_reported") {
         return;
     }
     const N: usize = 5;
@@ -207,57 +205,57 @@ fn a_neighbour_lost_under_way_is_counted_and_told() {
         let fabric = fabric(N, Family::V4);
         let mut leader = leader(&fabric, N);
         let receivers = receivers(&fabric, N);
-        let peers = everybody_but_me(N);
+        let peers = followers_of(N);
         resolve(&mut leader, peers);
         skip_greeting(&receivers);
         let wire = Capture::new(fabric.switch(), "port0", Tap::Wire);
-        leader.elec_broadcast(&round(N, 1, 0, 1), b"carried").unwrap();
+        leader.elec_broadcast(&round(N, 1, 0, 1), b"copied").unwrap();
         for peer in lost.iter() {
             let addr = fabric.host(peer.index()).addr();
             command(fabric.host(0).netns(), &format!("ip neigh del {addr} dev eth0"));
         }
-        wait_until("the words follow", || leader.reached_by_carrier() == peers.difference(lost));
+        wait_until("the next hops are updated", || leader.reached_by_broadcast() == peers.difference(lost));
         leader.flush().unwrap();
         assert_eq!(leader.take_missed(OpNumber(1)), lost);
         assert_eq!(count(&leader, Verdict::CloneUnresolved), lost.len() as u64);
         for (receiver, i) in receivers.iter().zip(1u8..) {
-            let expected: &[&[u8]] = if lost.contains(ReplicaId(i)) { &[] } else { &[b"carried"] };
+            let expected: &[&[u8]] = if lost.contains(ReplicaId(i)) { &[] } else { &[b"copied"] };
             assert_eq!(payloads(receiver), expected, "member {i}");
         }
         assert!(!wire.frames().iter().any(|f| !f.outgoing && f.bytes[12..14] == [8, 0] && f.is_multicast()));
     }
 }
 
-/// A host that sends by where it sends from, as one with two uplinks does.
+/// Hosts with two uplinks use such routing rules.
 #[test]
-fn a_route_that_holds_for_one_sender_is_followed() {
-    if !privileged("a_route_that_holds_for_one_sender_is_followed") {
+fn source_routing_rule_is_followed() {
+    if !privileged("source_routing_rule_is_followed") {
         return;
     }
     const N: usize = 4;
     let fabric = fabric(N, Family::V4);
     let mut leader = leader(&fabric, N);
-    let peers = everybody_but_me(N);
+    let peers = followers_of(N);
     resolve(&mut leader, peers);
     let (own, peer, netns) = (fabric.host(0).addr(), fabric.host(1).addr(), fabric.host(0).netns());
-    // Nobody has the gateway's address, so the peer's copies cannot be addressed.
+    // The gateway does not exist, so the peer's next hop stays unresolved.
     command(netns, &format!("ip route add {peer}/32 via 10.76.0.250 dev eth0 table 100"));
     command(netns, &format!("ip rule add from {own} lookup 100"));
-    wait_until("the rule counts", || leader.reached_by_carrier() == peers.without(ReplicaId(1)));
+    wait_until("the rule counts", || leader.reached_by_broadcast() == peers.without(ReplicaId(1)));
     command(netns, &format!("ip rule del from {own} lookup 100"));
-    wait_until("the rule is gone", || leader.reached_by_carrier() == peers);
+    wait_until("the rule is gone", || leader.reached_by_broadcast() == peers);
 }
 
-/// Another host takes the place of the last member: it gets copies there, and is acknowledged from there alone.
+/// The last member moves to another host, where it gets copies and sends acks.
 #[test]
-fn a_member_that_moves_is_followed() {
-    if !privileged("a_member_that_moves_is_followed") {
+fn member_address_change_is_followed() {
+    if !privileged("member_address_change_is_followed") {
         return;
     }
     const N: usize = 3;
     let fabric = fabric(N + 1, Family::V4);
     let mut endpoints = group(&fabric, N, |c| c.backend = Backend::Ebpf);
-    resolve(&mut endpoints[0], everybody_but_me(N));
+    resolve(&mut endpoints[0], followers_of(N));
     let (last, to) = (ReplicaId(2), SocketAddr::new(fabric.host(N).addr(), PORT));
     let mut members = endpoints[0].members().to_vec();
     members[2] = members[1];
@@ -272,7 +270,7 @@ fn a_member_that_moves_is_followed() {
     let mut newcomer = fabric.host(N).netns().run(|| Endpoint::open(config)).unwrap().unwrap();
     newcomer.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
     endpoints.push(newcomer);
-    resolve(&mut endpoints[0], everybody_but_me(N));
+    resolve(&mut endpoints[0], followers_of(N));
     commit(&mut endpoints, b"x");
     assert_eq!(count(&endpoints[0], Verdict::CloneSent), N as u64 - 1);
     assert!((1..N).all(|member| count(&endpoints[member], Verdict::TxAck) == 1));

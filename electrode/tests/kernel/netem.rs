@@ -4,20 +4,20 @@
 use std::time::{Duration, Instant};
 
 use crate::common::foreign::command;
-use crate::common::group::{Entry, Seen, group, round};
+use crate::common::group::{Entry, Recorder, group, round};
 use crate::common::hosts::{DEADLINE, fabric};
 use crate::common::privileged;
 use electrode::abi::Verdict;
 use electrode::config::Backend;
 use electrode::fabric::Family;
 use electrode::types::{ReplicaId, ReplicaSet};
-use electrode::{Endpoint, Patience};
+use electrode::{Endpoint, WakePolicy};
 
 const N: usize = 3;
 const OPS: u64 = 300;
 /// Ops in flight at most.
 const WINDOW: u64 = 32;
-/// Without a new quorum for so long the oldest op is sent again.
+/// The retransmission timeout.
 const RESEND: Duration = Duration::from_millis(20);
 
 fn payload(op: u64) -> Vec<u8> {
@@ -31,22 +31,22 @@ fn resend(leader: &mut Endpoint, op: u64) {
     leader.flush().unwrap();
 }
 
-fn commit_all(endpoints: &mut [Endpoint], seen: &mut [Seen]) {
-    let (mut sent, mut done, mut since) = (0, 0, Instant::now());
+fn commit_all(endpoints: &mut [Endpoint], seen: &mut [Recorder]) {
+    let (mut sent, mut done, mut started) = (0, 0, Instant::now());
     while done < OPS {
-        assert!(since.elapsed() < DEADLINE, "{done} of {OPS} after {DEADLINE:?} without progress");
+        assert!(started.elapsed() < DEADLINE, "{done} of {OPS} after {DEADLINE:?} without progress");
         while sent < OPS.min(done + WINDOW) {
             sent += 1;
-            // A majority with the leader's own vote.
+            // One ack and the leader form a majority.
             endpoints[0].elec_broadcast(&round(N, sent, done, 1), &payload(sent)).unwrap();
         }
-        endpoints[0].wait(RESEND, Patience::Eager).unwrap();
+        endpoints[0].wait(RESEND, WakePolicy::Eager).unwrap();
         for (endpoint, seen) in endpoints.iter_mut().zip(seen.iter_mut()) {
             seen.poll(endpoint);
         }
         let best = seen[0].quorums.iter().max().copied().unwrap_or(0);
         if best > done {
-            (done, since) = (best, Instant::now());
+            (done, started) = (best, Instant::now());
         } else {
             resend(&mut endpoints[0], done + 1);
         }
@@ -68,13 +68,13 @@ fn netem_and_fq_lose_nothing() {
             command(host.netns(), &format!("tc qdisc replace dev {} root fq", host.interface()));
         }
         let mut endpoints = group(&fabric, N, |c| c.backend = Backend::Ebpf);
-        let mut seen: Vec<_> = (0..N).map(|_| Seen::default()).collect();
+        let mut seen: Vec<_> = (0..N).map(|_| Recorder::default()).collect();
         commit_all(&mut endpoints, &mut seen);
         // Each follower gets what it still misses.
-        let since = Instant::now();
+        let started = Instant::now();
         while seen[1..].iter().any(|s| s.log.len() < OPS as usize) {
             assert!(
-                since.elapsed() < DEADLINE,
+                started.elapsed() < DEADLINE,
                 "followers hold {:?}",
                 seen.iter().map(|s| s.log.len()).collect::<Vec<_>>()
             );
@@ -95,49 +95,49 @@ fn netem_and_fq_lose_nothing() {
     }
 }
 
-/// A slow machine only makes it take longer, so the least time is no matter of luck.
+/// Checks only a lower bound on the time, which also holds on a slow machine.
 #[test]
 #[ignore = "needs sch_fq: scripts/kernels runs it"]
-fn long_messages_leave_at_their_pace_where_there_is_fq() {
-    if !privileged("long_messages_leave_at_their_pace_where_there_is_fq") {
+fn fq_paces_long_messages() {
+    if !privileged("fq_paces_long_messages") {
         return;
     }
     for family in [Family::V4, Family::V6] {
         let fabric = fabric(N, family);
         let mut endpoints = group(&fabric, N, |c| c.backend = Backend::Ebpf);
-        let [giver, taker, _] = &mut endpoints[..] else { unreachable!() };
+        let [sender, receiver, _] = &mut endpoints[..] else { unreachable!() };
         let host = fabric.host(0);
-        assert!(!host.netns().run(|| can_pace(giver)).unwrap());
+        assert!(!host.netns().run(|| can_pace(sender)).unwrap());
         command(host.netns(), &format!("tc qdisc replace dev {} root fq", host.interface()));
-        assert!(host.netns().run(|| can_pace(giver)).unwrap());
+        assert!(host.netns().run(|| can_pace(sender)).unwrap());
 
         // 25 ms each.
-        giver.set_pace(std::num::NonZeroU64::new(40_000));
-        let (since, mut seen) = (Instant::now(), Seen::default());
+        sender.set_pace(std::num::NonZeroU64::new(40_000));
+        let (started, mut seen) = (Instant::now(), Recorder::default());
         for number in 0..41 {
-            giver.send_to_member(ReplicaId(1), &[number; 1000]).unwrap();
-            giver.flush().unwrap();
+            sender.send_to_member(ReplicaId(1), &[number; 1000]).unwrap();
+            sender.flush().unwrap();
             while seen.messages.len() <= usize::from(number) {
-                assert!(since.elapsed() < DEADLINE, "{number} is lost");
-                seen.poll(taker);
+                assert!(started.elapsed() < DEADLINE, "{number} is lost");
+                seen.poll(receiver);
             }
         }
-        assert!(since.elapsed() >= Duration::from_secs(1), "{:?}", since.elapsed());
-        let said = host
+        assert!(started.elapsed() >= Duration::from_secs(1), "{:?}", started.elapsed());
+        let output = host
             .netns()
             .command("tc")
             .args(["-s", "qdisc", "show", "dev", host.interface()])
             .output()
             .unwrap();
-        let said = String::from_utf8_lossy(&said.stdout);
+        let output = String::from_utf8_lossy(&output.stdout);
         assert!(
-            said.lines().any(|line| line.contains("gc ") && !line.contains("throttled 0")),
-            "fq held nothing back: {said}"
+            output.lines().any(|line| line.contains("gc ") && !line.contains("throttled 0")),
+            "fq held nothing back: {output}"
         );
     }
 }
 
-/// Only what is borrowed alone goes to another thread.
+/// Takes `&mut` because an endpoint is `Send` but not `Sync`.
 fn can_pace(endpoint: &mut Endpoint) -> bool {
     endpoint.can_pace()
 }

@@ -1,8 +1,8 @@
-//! The three offloads across a real kernel: broadcast, fast acknowledgement, wait-on-quorum.
+//! End-to-end tests of the three offloads: broadcast, fast acknowledgement and wait-on-quorum.
 
 use std::time::Instant;
 
-use crate::common::group::{Seen, group, round};
+use crate::common::group::{Recorder, group, round};
 use crate::common::hosts::{DEADLINE, fabric};
 use crate::common::privileged;
 use electrode::abi::Verdict;
@@ -15,32 +15,33 @@ fn ebpf(config: &mut EndpointConfig) {
     config.backend = Backend::Ebpf;
 }
 
-/// Ten rounds of different sizes, with commits riding along; everything lands everywhere in order.
+/// Runs ten rounds of different sizes, and checks that every follower logs and commits them in order.
 fn ten_rounds(n: usize, family: Family, adjust: impl Fn(&mut EndpointConfig)) -> Vec<Stats> {
     let fabric = fabric(n, family);
     let mut endpoints = group(&fabric, n, &adjust);
     let peers = ReplicaSet::all(n).without(ReplicaId(0));
-    let mut seen: Vec<Seen> = (0..n).map(|_| Seen::default()).collect();
+    let mut seen: Vec<Recorder> = (0..n).map(|_| Recorder::default()).collect();
     // The first packets resolve the neighbours, by unicast.
-    let carries = endpoints[0].choice().backend == "ebpf";
-    let since = Instant::now();
+    let is_ebpf = endpoints[0].choice().backend == "ebpf";
+    let started = Instant::now();
     endpoints[0].send_commit(OpNumber(0), peers).unwrap();
-    while carries && adjusted(&adjust).broadcast && endpoints[0].reached_by_carrier() != peers {
-        assert!(since.elapsed() < DEADLINE, "neighbours are not resolved");
+    while is_ebpf && adjusted(&adjust).broadcast && endpoints[0].reached_by_broadcast() != peers {
+        assert!(started.elapsed() < DEADLINE, "neighbours are not resolved");
         endpoints[0].flush().unwrap();
     }
 
     let largest = endpoints[0].payload_bytes_max();
     let sizes = [0, 1, 64, 511, largest];
-    let step = |endpoints: &mut Vec<Endpoint>, seen: &mut Vec<Seen>, done: &dyn Fn(&[Seen]) -> bool| {
-        let since = Instant::now();
-        while !done(seen) {
-            assert!(since.elapsed() < DEADLINE, "{seen:?}\n{:?}", endpoints[1].stats());
-            for (endpoint, seen) in endpoints.iter_mut().zip(seen.iter_mut()) {
-                seen.poll(endpoint);
+    let step =
+        |endpoints: &mut Vec<Endpoint>, seen: &mut Vec<Recorder>, done: &dyn Fn(&[Recorder]) -> bool| {
+            let started = Instant::now();
+            while !done(seen) {
+                assert!(started.elapsed() < DEADLINE, "{seen:?}\n{:?}", endpoints[1].stats());
+                for (endpoint, seen) in endpoints.iter_mut().zip(seen.iter_mut()) {
+                    seen.poll(endpoint);
+                }
             }
-        }
-    };
+        };
     for op in 1..=10u64 {
         let payload = vec![op as u8; sizes[op as usize % 5]];
         endpoints[0].elec_broadcast(&round(n, op, op - 1, (n / 2) as u32), &payload).unwrap();
@@ -152,17 +153,17 @@ fn sockets_alone() {
     ten_rounds(3, Family::V6, |c| c.backend = "udp-multicast".parse().unwrap());
 }
 
-/// Ten rounds that leave together need one ack a follower; rounds that stand alone need one each.
+/// Cumulative rounds of one flush share an ack per follower, whereas independent rounds need one each.
 #[test]
-fn a_burst_needs_one_ack() {
-    if !privileged("a_burst_needs_one_ack") {
+fn burst_needs_one_ack() {
+    if !privileged("burst_needs_one_ack") {
         return;
     }
     for (independent, acks) in [(false, 1), (true, 10)] {
         let fabric = fabric(3, Family::V4);
         fabric.pin_neighbours(0).unwrap();
         let mut endpoints = group(&fabric, 3, ebpf);
-        let mut leader = Seen::default();
+        let mut leader = Recorder::default();
         for op in 1..=10 {
             let tag = if independent { op } else { 0 };
             let round = electrode::Round { tag, independent, ..round(3, op, 0, 2) };
@@ -171,7 +172,7 @@ fn a_burst_needs_one_ack() {
         leader.until(&mut endpoints[0], "quorum of all", |s| s.quorums.len() == 10);
         assert_eq!(leader.quorums, (1..=10).collect::<Vec<_>>());
         for follower in &mut endpoints[1..] {
-            let mut seen = Seen::default();
+            let mut seen = Recorder::default();
             seen.until(follower, "the log", |s| s.log.len() == 10);
             let stats = follower.stats().unwrap();
             assert_eq!(stats.kernel(Verdict::TxAck), acks, "{stats:?}");
@@ -182,8 +183,8 @@ fn a_burst_needs_one_ack() {
 
 /// A peer that gets no later Prepare of the burst acknowledges the one that it gets.
 #[test]
-fn a_burst_to_different_peers_is_acknowledged_by_each() {
-    if !privileged("a_burst_to_different_peers_is_acknowledged_by_each") {
+fn burst_to_different_peers_is_acknowledged_by_each() {
+    if !privileged("burst_to_different_peers_is_acknowledged_by_each") {
         return;
     }
     let fabric = fabric(3, Family::V4);
@@ -194,6 +195,6 @@ fn a_burst_to_different_peers_is_acknowledged_by_each() {
         let round = electrode::Round { targets: only(to), voters: only(to), ..round(3, op, 0, 1) };
         endpoints[0].elec_broadcast(&round, b"x").unwrap();
     }
-    // The second is a gap to its follower; the first must not wait for it.
-    Seen::default().until(&mut endpoints[0], "quorum of the first", |s| s.quorums == [1]);
+    // Op 2 is a gap for its follower, so the ack of op 1 must not be deferred to it.
+    Recorder::default().until(&mut endpoints[0], "quorum of the first", |s| s.quorums == [1]);
 }

@@ -1,14 +1,14 @@
-//! Capabilities: what is missing is said, what is named suffices, and `auto` does without.
+//! Tests of opening an endpoint with limited capabilities, and of using it with none.
 //!
-//! Capabilities belong to threads, so a thread that drops some is as good as a process that never had them, as far
-//! as opening goes. What an open endpoint does is tried in a process of its own, which has none in any thread.
+//! Capabilities are per thread, so the tests of opening drop them on one thread. An open endpoint is tested
+//! in a child process whose threads are all unprivileged.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
-use crate::common::actor::Actor;
-use crate::common::group::{Seen, members};
+use crate::common::group::{Recorder, members};
 use crate::common::hosts::fabric;
+use crate::common::mock_peer::MockPeer;
 use crate::common::victim::guards_of;
 use crate::common::{privileged, tcx};
 use electrode::abi::Verdict;
@@ -22,7 +22,7 @@ const CAP_NET_ADMIN: u32 = 12;
 const CAP_PERFMON: u32 = 38;
 const CAP_BPF: u32 = 39;
 
-/// Leaves this thread these capabilities and no others. Opening files and binding sockets needs none of them.
+/// Limits this thread to these capabilities.
 fn keep_only(capabilities: &[u32]) {
     #[repr(C)]
     struct Header {
@@ -50,7 +50,7 @@ fn keep_only(capabilities: &[u32]) {
 }
 
 /// Opens member 1 with these capabilities, then runs `then` on the thread that has them.
-fn with<T: Send>(
+fn open_with<T: Send>(
     fabric: &Fabric,
     capabilities: &[u32],
     adjust: impl FnOnce(&mut EndpointConfig),
@@ -66,10 +66,10 @@ fn with<T: Send>(
     fabric.host(1).netns().run(work).unwrap()
 }
 
-/// Without one of the three there is no fast path. The error names what helps; `auto` keeps it as its reason.
+/// The error names the missing capability, and `auto` reports it as the reason for falling back.
 #[test]
-fn a_missing_capability_is_named() {
-    if !isolated() || !privileged("a_missing_capability_is_named") {
+fn missing_capability_is_named() {
+    if !isolated() || !privileged("missing_capability_is_named") {
         return;
     }
     let fabric = fabric(2, Family::V4);
@@ -80,15 +80,15 @@ fn a_missing_capability_is_named() {
         (&[CAP_BPF, CAP_PERFMON], "CAP_NET_ADMIN"),
         (&[CAP_BPF, CAP_NET_ADMIN], "CAP_PERFMON"),
     ] {
-        for (hook, tc) in ways().into_iter().map(|(_, hook, tc)| (hook, tc)) {
+        for (hook, tc) in attachments().into_iter().map(|(_, hook, tc)| (hook, tc)) {
             let adjust =
                 |backend| move |c: &mut EndpointConfig| (c.backend, c.hook, c.tc) = (backend, hook, tc);
-            let text = with(&fabric, kept, adjust(Backend::Ebpf), |opened| {
+            let text = open_with(&fabric, kept, adjust(Backend::Ebpf), |opened| {
                 opened.err().unwrap_or_else(|| panic!("opened with {kept:?}")).to_string()
             });
             assert!(text.contains(missing) && text.contains("root"), "{kept:?} {hook:?} {tc:?}: {text}");
             let choice =
-                with(&fabric, kept, adjust(Backend::Auto), |opened| opened.unwrap().choice().clone());
+                open_with(&fabric, kept, adjust(Backend::Auto), |opened| opened.unwrap().choice().clone());
             assert_eq!((choice.backend, choice.hook), ("udp", "none"));
             let reason = choice.reason.expect("a reason");
             assert!(reason.contains(missing), "{kept:?} {hook:?} {tc:?}: {reason}");
@@ -98,58 +98,56 @@ fn a_missing_capability_is_named() {
 
 /// What the error recommends is enough, for every way of attaching.
 #[test]
-fn the_capabilities_that_are_named_suffice() {
-    if !isolated() || !privileged("the_capabilities_that_are_named_suffice") {
+fn documented_capabilities_suffice() {
+    if !isolated() || !privileged("documented_capabilities_suffice") {
         return;
     }
     let fabric = fabric(2, Family::V4);
-    let leader = Actor::new(&fabric, 0);
+    let leader = MockPeer::new(&fabric, 0);
     let named = [CAP_BPF, CAP_NET_ADMIN, CAP_PERFMON];
-    for (_, hook, tc) in ways() {
+    for (_, hook, tc) in attachments() {
         let adjust = |c: &mut EndpointConfig| (c.backend, c.hook, c.tc) = (Backend::Ebpf, hook, tc);
-        let mut follower = with(&fabric, &named, adjust, |opened| opened.unwrap());
+        let mut follower = open_with(&fabric, &named, adjust, |opened| opened.unwrap());
         follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
         leader.prepare_ops(follower.local_addr(), [1]);
         assert_eq!(leader.acks_up_to(1), [1], "{hook:?} {tc:?}");
     }
 }
 
-/// A replica that root started has no more rights than any other by the time that it binds its address.
+/// Even a replica started by root has dropped CAP_NET_BIND_SERVICE by the time it binds.
 #[test]
-fn a_low_port_names_its_capability() {
-    if !isolated() || !privileged("a_low_port_names_its_capability") {
+fn low_port_error_names_capability() {
+    if !isolated() || !privileged("low_port_error_names_capability") {
         return;
     }
     let fabric = fabric(2, Family::V4);
     let low = |c: &mut EndpointConfig| c.members.iter_mut().for_each(|member| member.set_port(700));
-    let text = with(&fabric, &[CAP_BPF, CAP_NET_ADMIN, CAP_PERFMON], low, |opened| {
-        opened.err().expect("the port is not for everybody").to_string()
+    let text = open_with(&fabric, &[CAP_BPF, CAP_NET_ADMIN, CAP_PERFMON], low, |opened| {
+        opened.err().expect("the port is privileged").to_string()
     });
     assert!(text.contains("CAP_NET_BIND_SERVICE") && text.contains(":700"), "{text}");
 }
 
-/// Ways of attaching, by name.
-const WAYS: [(&str, Hook, TcMechanism); 3] = [
+const ATTACHMENTS: [(&str, Hook, TcMechanism); 3] = [
     ("tcx", Hook::Tc, TcMechanism::Tcx),
     ("clsact", Hook::Tc, TcMechanism::Clsact),
     ("xdp-generic", Hook::XdpGeneric, TcMechanism::Auto),
 ];
 
-/// Those that this kernel has.
-fn ways() -> Vec<(&'static str, Hook, TcMechanism)> {
-    WAYS.into_iter().filter(|(.., tc)| tcx() || *tc != TcMechanism::Tcx).collect()
+/// Returns the attachments that this kernel supports.
+fn attachments() -> Vec<(&'static str, Hook, TcMechanism)> {
+    ATTACHMENTS.into_iter().filter(|(.., tc)| tcx() || *tc != TcMechanism::Tcx).collect()
 }
 
-/// The one that [`child_that_drops_all`] is told, by name.
-const WAY: &str = "ELECTRODE_TEST_WAY";
+/// Passes the attachment's name to [`child_that_drops_all`].
+const ATTACHMENT: &str = "ELECTRODE_TEST_ATTACHMENT";
 const NOBODY: u32 = 65534;
-/// More than there are epochs, so that they wrap.
-const OPENINGS: u64 = 8200;
+/// Enough for the epoch to wrap.
+const EPOCHS: u64 = 8200;
 
-/// Makes this process, which is root's, that of an ordinary user with the capabilities that are named, as a service
-/// manager does. The calling thread alone keeps any.
+/// Switches to the user `nobody`, as a service manager would. Only the calling thread keeps the needed capabilities.
 fn become_nobody() {
-    // SAFETY: numbers, and an empty list.
+    // SAFETY: the only pointer is a null group list of length 0.
     unsafe {
         assert_eq!(libc::prctl(libc::PR_SET_KEEPCAPS, 1 as libc::c_ulong, 0, 0, 0), 0);
         assert_eq!(libc::setgroups(0, std::ptr::null()), 0);
@@ -173,14 +171,14 @@ fn in_all_threads(field: &str) -> Vec<String> {
     tasks.map(|task| value(read(task.unwrap()))).collect()
 }
 
-/// Not a test: the process that is an ordinary user's, and drops everything once its endpoint is open.
+/// The child process, which runs as an ordinary user and drops all capabilities once its endpoint is open.
 #[test]
-#[ignore = "started by others"]
+#[ignore = "child process of another test"]
 fn child_that_drops_all() {
-    let Some(name) = std::env::var_os(WAY) else { return };
-    let (_, hook, tc) = WAYS.into_iter().find(|(way, ..)| name == *way).unwrap();
+    let Some(name) = std::env::var_os(ATTACHMENT) else { return };
+    let (_, hook, tc) = ATTACHMENTS.into_iter().find(|(attachment, ..)| name == *attachment).unwrap();
     let fabric = fabric(2, Family::V4);
-    let leader = Actor::new(&fabric, 0);
+    let leader = MockPeer::new(&fabric, 0);
     fabric.host(1).netns().enter_current_thread().unwrap();
     become_nobody();
     let mut config = EndpointConfig::new(members(&fabric, 2), ReplicaId(1));
@@ -194,54 +192,55 @@ fn child_that_drops_all() {
     }
     assert!(in_all_threads("NoNewPrivs").iter().all(|set| set == "1"));
     assert!(in_all_threads("Uid").iter().all(|uid| *uid == NOBODY.to_string()));
-    // Again is no error, and a refusal is what others get.
+    // Dropping twice is allowed, and attaching is now refused.
     privileges::drop_all().unwrap();
     assert!(electrode::attach_pass_stub("eth0").is_err(), "something may still be attached");
 
-    let (to, mut seen) = (follower.local_addr(), Seen::default());
+    let (to, mut seen) = (follower.local_addr(), Recorder::default());
     let mut rounds = |follower: &mut Endpoint, view: u64| {
-        let held = follower.held();
-        follower.gate().follow(View(view), ReplicaId(0), held).unwrap();
-        let prepare = |op| crate::common::actor::Prepare { view, ..crate::common::actor::Prepare::op(op) };
-        leader.prepare(to, &prepare(held.0 + 1));
-        assert_eq!(leader.acks_up_to(held.0 + 1).last(), Some(&(held.0 + 1)));
-        // A gap: user space takes the log over and gives it back.
-        leader.prepare(to, &prepare(held.0 + 3));
-        seen.until(follower, "the gap", |s| s.gaps.last() == Some(&(held.0 + 1, held.0 + 2)));
-        leader.prepare(to, &prepare(held.0 + 2));
-        seen.until(follower, "all", |s| s.log.len() as u64 == held.0 + 3);
-        follower.gate().freeze(&mut |event| seen.take(&event)).unwrap();
+        let tail = follower.last_op();
+        follower.gate().follow(View(view), ReplicaId(0), tail).unwrap();
+        let prepare =
+            |op| crate::common::mock_peer::Prepare { view, ..crate::common::mock_peer::Prepare::op(op) };
+        leader.prepare(to, &prepare(tail.0 + 1));
+        assert_eq!(leader.acks_up_to(tail.0 + 1).last(), Some(&(tail.0 + 1)));
+        // A gap makes user space append to the log.
+        leader.prepare(to, &prepare(tail.0 + 3));
+        seen.until(follower, "the gap", |s| s.gaps.last() == Some(&(tail.0 + 1, tail.0 + 2)));
+        leader.prepare(to, &prepare(tail.0 + 2));
+        seen.until(follower, "all", |s| s.log.len() as u64 == tail.0 + 3);
+        follower.gate().freeze(&mut |event| seen.record(&event)).unwrap();
     };
     (0..3).for_each(|view| rounds(&mut follower, view));
-    // U1: where epochs wrap, a grace period is waited for.
+    // Wrapping the epoch waits for a grace period (U1).
     let (mut last, mut wraps) = (follower.gate().epoch(), 0);
-    for view in 3..3 + OPENINGS {
-        let held = follower.held();
-        let epoch = follower.gate().follow(View(view), ReplicaId(0), held).unwrap();
+    for view in 3..3 + EPOCHS {
+        let tail = follower.last_op();
+        let epoch = follower.gate().follow(View(view), ReplicaId(0), tail).unwrap();
         (wraps, last) = (wraps + u32::from(epoch < last), epoch);
         follower.gate().freeze(&mut |_| ()).unwrap();
     }
     assert_eq!(wraps, 1, "the epoch is {last:?}");
-    rounds(&mut follower, 3 + OPENINGS);
+    rounds(&mut follower, 3 + EPOCHS);
     let stats = follower.stats().unwrap();
     assert!(stats.kernel(Verdict::TxAck) >= 4, "{stats:?}");
 
-    // Closed by a process that goes on: whoever started it looks at what is left.
+    // Stay alive while the parent checks for leftovers.
     drop(follower);
     println!("CLOSED {}", fabric.host(1).netns().path().display());
     std::io::stdin().read_line(&mut String::new()).unwrap();
 }
 
-/// Privileges may go once the endpoint is open: it appends, drains, freezes, reopens, counts and closes without.
+/// Covers appending, draining, freezing, reopening, reading counters and closing.
 #[test]
-fn an_open_endpoint_needs_no_privileges() {
-    if !isolated() || !privileged("an_open_endpoint_needs_no_privileges") {
+fn open_endpoint_needs_no_privileges() {
+    if !isolated() || !privileged("open_endpoint_needs_no_privileges") {
         return;
     }
-    for (way, ..) in ways() {
+    for (attachment, ..) in attachments() {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(electrode_testkit::only("privileges::child_that_drops_all"))
-            .env(WAY, way)
+            .env(ATTACHMENT, attachment)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -249,15 +248,15 @@ fn an_open_endpoint_needs_no_privileges() {
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let path =
             lines.find_map(|line| line.unwrap().split_once("CLOSED ").map(|(_, path)| path.to_owned()));
-        let left = path.map(|path| {
+        let remaining = path.map(|path| {
             let netns = NetNs::open(path.as_ref()).unwrap();
             let qdiscs = crate::common::foreign::command(&netns, "tc qdisc show");
-            assert!(!qdiscs.contains("clsact"), "{way}: {qdiscs}");
+            assert!(!qdiscs.contains("clsact"), "{attachment}: {qdiscs}");
             netns.run(|| electrode::inspect::attachments().unwrap()).unwrap()
         });
-        assert_eq!(guards_of(child.id()), [0u32; 0], "{way}");
+        assert_eq!(guards_of(child.id()), [0u32; 0], "{attachment}");
         child.stdin.take().unwrap().write_all(b"\n").unwrap();
-        assert!(child.wait().unwrap().success(), "{way}");
-        assert_eq!(left, Some(vec![]), "{way}: after it was closed");
+        assert!(child.wait().unwrap().success(), "{attachment}");
+        assert_eq!(remaining, Some(vec![]), "{attachment}: after it was closed");
     }
 }

@@ -3,7 +3,7 @@
 //! Both logs agree up to entry 5. The follower also has the uncommitted entries 6 to 10 of term 1, and the leader of term 2
 //! appends its own 6 and 7. The third member is down, so the follower's acknowledgement commits an entry.
 
-use crate::common::group::{Seen, open, round};
+use crate::common::group::{Recorder, open, round};
 use crate::common::hosts::{DEADLINE, fabric};
 use crate::common::privileged;
 use electrode::Endpoint;
@@ -44,7 +44,7 @@ impl Raft {
 
     /// The leader retransmits 6 and 7. A message in each direction follows them and their acknowledgements.
     fn exchange(&mut self) {
-        let (mut leader, mut follower) = (Seen::default(), Seen::default());
+        let (mut leader, mut follower) = (Recorder::default(), Recorder::default());
         for op in 6..=7 {
             self.leader.resend(&round(3, op, 5, 1), ReplicaSet::EMPTY.with(FOLLOWER), &[TERM]).unwrap();
         }
@@ -60,17 +60,17 @@ impl Raft {
     }
 
     fn commit_both(&mut self) {
-        let since = std::time::Instant::now();
+        let started = std::time::Instant::now();
         while self.commit < 7 {
-            assert!(since.elapsed() < DEADLINE, "the commit index stays at {}", self.commit);
+            assert!(started.elapsed() < DEADLINE, "the commit index stays at {}", self.commit);
             self.exchange();
         }
     }
 }
 
 #[test]
-fn opening_over_a_stale_suffix_commits_entries_that_only_the_leader_has() {
-    if !privileged("opening_over_a_stale_suffix_commits_entries_that_only_the_leader_has") {
+fn following_with_stale_suffix_is_unsafe() {
+    if !privileged("following_with_stale_suffix_is_unsafe") {
         return;
     }
     for backend in BACKENDS {
@@ -82,8 +82,8 @@ fn opening_over_a_stale_suffix_commits_entries_that_only_the_leader_has() {
 }
 
 #[test]
-fn opening_after_an_entry_of_the_current_term_replicates_what_is_committed() {
-    if !privileged("opening_after_an_entry_of_the_current_term_replicates_what_is_committed") {
+fn following_after_log_repair_is_safe() {
+    if !privileged("following_after_log_repair_is_safe") {
         return;
     }
     for backend in BACKENDS {

@@ -1,4 +1,4 @@
-//! A leader that sends on two threads: every member gets what it would get of one, in that order.
+//! With a TX thread, every member receives the same packets in the same order as without one.
 
 use std::time::Instant;
 
@@ -14,7 +14,7 @@ fn both_threads_send_and_nothing_is_lost_or_doubled() {
     if !privileged("both_threads_send_and_nothing_is_lost_or_doubled") {
         return;
     }
-    for (members, backend, has_keys, trains) in [
+    for (members, backend, has_keys, gso) in [
         (3, Backend::Ebpf, false, false),
         (4, Backend::Ebpf, true, true),
         (5, Backend::Udp(UdpSend::Mmsg), true, true),
@@ -23,11 +23,11 @@ fn both_threads_send_and_nothing_is_lost_or_doubled() {
         (0..members).for_each(|host| fabric.pin_neighbours(host).unwrap());
         let mut endpoints = group(&fabric, members, |c| (c.backend, c.keys) = (backend, has_keys.then(keys)));
         endpoints[0].send_on_two_threads(true).unwrap();
-        endpoints[0].send_trains(trains);
-        // Which thread comes first is the scheduler's choice.
-        let since = Instant::now();
+        endpoints[0].set_gso(gso);
+        // The scheduler decides which thread sends, so repeat until the TX thread has done enough.
+        let started = Instant::now();
         while endpoints[0].stats().unwrap().socket.sent_beside < 1000 {
-            assert!(since.elapsed() < DEADLINE, "{:?}", endpoints[0].stats());
+            assert!(started.elapsed() < DEADLINE, "{:?}", endpoints[0].stats());
             commit_together(&mut endpoints, &[900, 1000, 950, 20].repeat(8));
         }
 
@@ -37,11 +37,11 @@ fn both_threads_send_and_nothing_is_lost_or_doubled() {
         for follower in &endpoints[1..] {
             let stats = follower.stats().unwrap();
             let by_program = stats.kernel(Verdict::DropLogged) + stats.kernel(Verdict::TxAck);
-            assert_eq!(by_program + stats.heard.prepares, follower.held().0, "{stats:?}");
+            assert_eq!(by_program + stats.heard.prepares, follower.last_op().0, "{stats:?}");
             assert_eq!(stats.kernel(Verdict::TxAckRepeated) + stats.kernel(Verdict::PassGap), 0);
         }
-        // The thread has a copy of the socket.
+        // Closing must also release the TX thread's copy of the socket.
         drop(endpoints);
-        crate::common::actor::socket(fabric.host(0), PORT);
+        crate::common::mock_peer::socket(fabric.host(0), PORT);
     }
 }

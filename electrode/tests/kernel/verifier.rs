@@ -1,8 +1,7 @@
-//! What the programs cost the verifier: recorded in `verifier.toml`, compared with every run.
+//! Compares the programs' verification cost with the baseline in `verifier.toml`.
 //!
-//! The kernel refuses what takes it a million instructions to check, and a loader pays for them at every start. The
-//! project's own bound is 50,000 on any kernel; where kernel and compiler are those of the record, a tenth more than
-//! recorded is a failure too, so that nobody pays for a change without having meant to.
+//! The kernel's limit is a million instructions, and verification delays every start. The project's own limit
+//! is 50,000 on any kernel. With the baseline's kernel and compiler, an increase of over 10 % also fails.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -21,32 +20,32 @@ const INSTRUCTIONS_MAX: u32 = 50_000;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Record {
+struct Baseline {
     /// Kernel series, as in `6.18`.
     kernel: String,
     /// Major version of clang.
     clang: String,
-    /// The dearest of all variants, a program.
+    /// The cost of each program's most expensive variant.
     instructions: BTreeMap<String, u32>,
 }
 
 fn verified_instructions(program: BorrowedFd<'_>) -> u32 {
     let mut info = libbpf_sys::bpf_prog_info::default();
     let mut bytes = size_of_val(&info) as u32;
-    // SAFETY: a descriptor of a program, and room for as much as is said.
+    // SAFETY: the pointer and the size describe `info`.
     let result =
         unsafe { libbpf_sys::bpf_prog_get_info_by_fd(program.as_raw_fd(), &raw mut info, &raw mut bytes) };
     assert_eq!(result, 0, "information on a program");
     info.verified_insns
 }
 
-/// Loads the programs with these constants and notes what each took.
+/// Loads the programs with these constants, and updates each one's maximum cost.
 fn load(params: elec_params, worst: &mut BTreeMap<&'static str, u32>) {
     let mut storage = MaybeUninit::uninit();
     let mut open = ElectrodeSkelBuilder::default().open(&mut storage).unwrap();
     open.maps.rodata_data.as_deref_mut().unwrap().elec_params = params;
     open.maps.elec_slots.set_max_entries(params.slots).unwrap();
-    // As for a real endpoint: what is written beyond a short slot must be refused.
+    // Size the slots as an endpoint does, so that the verifier rejects writes beyond them.
     let slot_bytes = size_of::<elec_slot_hdr>() + params.slot_payload_bytes as usize + 8;
     open.maps.elec_slots.set_value_size(slot_bytes.next_multiple_of(8) as u32).unwrap();
     open.maps.elec_rounds.set_max_entries(params.window).unwrap();
@@ -76,7 +75,7 @@ fn variants() -> Vec<elec_params> {
     let mut all = Vec::new();
     for bits in 0u8..64 {
         let flag = |bit: u8| bits >> bit & 1;
-        // The longest payload, that of IPv6 on a usual link, and one that nobody would expect.
+        // The usual payload limits of IPv4 and IPv6, and an odd size.
         for (members, slot_payload_bytes) in
             [(2, 1392), (32, 1392), (32, if flag(0) == 1 { 1372 } else { 257 })]
         {
@@ -103,8 +102,8 @@ fn clang() -> Option<String> {
 }
 
 #[test]
-fn verification_costs_what_it_did() {
-    if !privileged("verification_costs_what_it_did") {
+fn verification_cost_is_within_baseline() {
+    if !privileged("verification_cost_is_within_baseline") {
         return;
     }
     let mut worst = BTreeMap::new();
@@ -114,14 +113,15 @@ fn verification_costs_what_it_did() {
         writeln!(std::io::stderr(), "VERIFIED {name} {instructions}").unwrap();
     }
 
-    let record: Record = toml::from_str(include_str!("verifier.toml")).unwrap();
+    let baseline: Baseline = toml::from_str(include_str!("verifier.toml")).unwrap();
     let (major, minor) = electrode::probe::kernel_version().expect("a kernel has a version");
-    let comparable = record.kernel == format!("{major}.{minor}") && clang().as_deref() == Some(&record.clang);
-    assert_eq!(worst.len(), record.instructions.len());
+    let comparable =
+        baseline.kernel == format!("{major}.{minor}") && clang().as_deref() == Some(&baseline.clang);
+    assert_eq!(worst.len(), baseline.instructions.len());
     for (name, instructions) in worst {
         assert!(instructions > 0, "the kernel does not tell what {name} took");
         assert!(instructions <= INSTRUCTIONS_MAX, "{name} takes {instructions}");
-        let recorded = record.instructions[name];
+        let recorded = baseline.instructions[name];
         assert!(
             !comparable || instructions * 10 <= recorded * 11,
             "{name} takes {instructions} instructions, {recorded} are on record: make it cheaper, or write the new \
@@ -130,16 +130,19 @@ fn verification_costs_what_it_did() {
     }
 }
 
-/// With keys the verifier goes round two loops once for each word of a payload.
+/// With keys, the verifier walks two loops once per word of the payload.
 #[test]
-fn programs_for_jumbo_frames_stay_far_from_the_kernels_limit() {
-    if !privileged("programs_for_jumbo_frames_stay_far_from_the_kernels_limit") {
+fn jumbo_frame_variants_stay_below_kernel_limit() {
+    if !privileged("jumbo_frame_variants_stay_below_kernel_limit") {
         return;
     }
     let mut worst = BTreeMap::new();
-    let is_dear = |params: &elec_params| params.members == 2 && params.answers > 0 && params.log_only == 0;
-    for params in
-        variants().into_iter().filter(is_dear).filter(|params| params.lease_required == params.xdp_generic)
+    let is_expensive =
+        |params: &elec_params| params.members == 2 && params.answers > 0 && params.log_only == 0;
+    for params in variants()
+        .into_iter()
+        .filter(is_expensive)
+        .filter(|params| params.lease_required == params.xdp_generic)
     {
         load(
             elec_params { members: 32, slot_payload_bytes: 8892 - 20 * u32::from(params.ipv6), ..params },

@@ -1,3 +1,5 @@
+//! Tests of the job queue example.
+
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
@@ -18,7 +20,7 @@ fn complete(cluster: &Cluster, id: usize, job: &Value) -> Option<u16> {
 }
 
 #[test]
-fn an_expired_lease_wakes_a_waiting_worker_and_fences_its_holder() {
+fn expired_lease_wakes_worker_and_fences_holder() {
     let (cluster, payload) = (Cluster::new(PROGRAM), "x".repeat(60_000));
     assert_eq!(cluster.request(0, "POST /jobs", &payload).unwrap().0, 200);
     let first = lease(&cluster, 1, 600_000, 0).unwrap();

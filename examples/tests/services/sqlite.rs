@@ -1,3 +1,5 @@
+//! Tests of the SQLite example.
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::sync::Mutex;
@@ -58,7 +60,7 @@ fn inserts_apply_exactly_once_through_leader_kills() {
 }
 
 #[test]
-fn a_statement_that_could_diverge_fails_its_whole_command() {
+fn nondeterministic_statement_fails_whole_command() {
     let cluster = Cluster::new(PROGRAM);
     sql(&cluster, "execute", json!([["CREATE TABLE t (n DEFAULT CURRENT_TIMESTAMP)"]]));
     assert_eq!(sql(&cluster, "execute", json!([["ALTER TABLE t ADD m AS (1) CHECK (m > 0);"]])), json!([[]]));
@@ -87,7 +89,7 @@ fn a_statement_that_could_diverge_fails_its_whole_command() {
 }
 
 #[test]
-fn a_large_statement_needs_no_temporary_file() {
+fn large_statement_needs_no_temporary_file() {
     let cluster = Cluster::new(PROGRAM);
     let sort = json!([["SELECT length(b) FROM (SELECT zeroblob(5e6) b UNION SELECT zeroblob(6e6))"]]);
     for path in ["execute", "query"] {
@@ -96,7 +98,7 @@ fn a_large_statement_needs_no_temporary_file() {
 }
 
 #[test]
-fn a_row_that_only_one_member_has_is_detected() {
+fn diverged_row_is_detected() {
     let cluster = Cluster::new(PROGRAM);
     sql(&cluster, "execute", json!([["CREATE TABLE t (n)"]]));
     on_each_member(&cluster, "SELECT count(*) FROM t");
@@ -110,8 +112,8 @@ fn a_row_that_only_one_member_has_is_detected() {
     });
 }
 
-/// A number from `/proc/PID/FILE`.
-fn process_figure(cluster: &Cluster, id: usize, file: &str, name: &str) -> u64 {
+/// Reads a number from `/proc/PID/FILE`.
+fn proc_stat(cluster: &Cluster, id: usize, file: &str, name: &str) -> u64 {
     let pid = cluster.processes.lock().unwrap()[id].as_ref().unwrap().id();
     let text = fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap();
     text.split_once(name).unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
@@ -133,7 +135,7 @@ fn memory_and_restarts_do_not_grow_with_the_state() {
         if row == mib / 8 || row == mib {
             let (follower, start) = ((cluster.leader() + 1) % 3, Instant::now());
             cluster.restart(follower, false);
-            let read_mib = process_figure(&cluster, follower, "io", "rchar:") >> 20;
+            let read_mib = proc_stat(&cluster, follower, "io", "rchar:") >> 20;
             println!("{row} MiB: a restart took {:?} and read {read_mib} MiB", start.elapsed());
             assert!(read_mib < 200);
         }
@@ -146,7 +148,7 @@ fn memory_and_restarts_do_not_grow_with_the_state() {
     println!("{mib} MiB: the replacement took {:?}", start.elapsed());
     let backup = eventually(|| BackupSource::group(&cluster.group).ok()).write_to(std::io::sink()).unwrap();
     assert!(backup.bytes > (mib as u64) << 20);
-    let peaks = [0, 1, 2].map(|id| process_figure(&cluster, id, "status", "VmHWM:") * 1024 / 1_000_000);
+    let peaks = [0, 1, 2].map(|id| proc_stat(&cluster, id, "status", "VmHWM:") * 1024 / 1_000_000);
     println!("{mib} MiB: peak resident MB {peaks:?}; member {follower} was replaced");
     assert!(peaks.iter().all(|peak| *peak < 300));
     assert_eq!(on_each_member(&cluster, "SELECT count(*) FROM t"), [mib; 3]);

@@ -1,5 +1,4 @@
-//! libFuzzer around one target, chosen by `ELECTRODE_FUZZ_TARGET`: one build serves them all. `scripts/fuzz` builds
-//! and runs it.
+//! The libFuzzer entry point, run by `scripts/fuzz`. `ELECTRODE_FUZZ_TARGET` selects the target, so one build serves all targets.
 #![no_main]
 
 use std::sync::LazyLock;

@@ -1,4 +1,4 @@
-//! The payload of a Prepare, and what applying it does: [`batch::open`], [`Service::apply`].
+//! Fuzzes the parsing and applying of a Prepare's payload: [`batch::open`] and [`Service::apply`].
 
 use electrode::types::OpNumber;
 use paxos_demo::batch::{self, BATCH_HEADER_BYTES, BatchEntry};
@@ -7,14 +7,14 @@ use paxos_demo::state_machine::{Command, KEPT_RESULT_BYTES_MAX, Outcome};
 use paxos_demo::store::scripting::ScriptCommand;
 
 use super::Target;
-use super::client_message::{command, commands, outcome};
+use super::client_message::{check_command, check_outcome, commands};
 use crate::memory::bounded;
 
 pub(super) const TARGET: Target = Target {
     name: "batch",
     run,
     seeds,
-    words: &[
+    dictionary: &[
         b"\x02\x00\x03\x00\x00\x00keyvalue",
         b"\x09\x00\x03\x00\x00\x00keyvalue",
         b"\x08\x00\x03\x00\x00\x00key\x01\x00\x00\x00\x00\x00\x00\x00",
@@ -23,7 +23,7 @@ pub(super) const TARGET: Target = Target {
         b"\x01\x00\x02\x00\x00\x00",
     ],
     bytes_max: 1400,
-    thousands: 1000,
+    kilo_executions: 1000,
 };
 
 const SESSIONS: usize = 4;
@@ -44,10 +44,10 @@ fn seeds() -> Vec<Vec<u8>> {
         BatchEntry::whole(7, 2, &commands[0]),
     ]);
     batches.push(Vec::new());
-    batches.iter().map(|entries| write(5, entries)).collect()
+    batches.iter().map(|entries| encode_batch(5, entries)).collect()
 }
 
-fn write(time_ms: u64, entries: &[BatchEntry<'_>]) -> Vec<u8> {
+fn encode_batch(time_ms: u64, entries: &[BatchEntry<'_>]) -> Vec<u8> {
     let mut payload = Vec::new();
     batch::encode_header(time_ms, &mut payload);
     entries.iter().for_each(|entry| entry.encode(&mut payload));
@@ -56,49 +56,49 @@ fn write(time_ms: u64, entries: &[BatchEntry<'_>]) -> Vec<u8> {
 
 fn run(input: &[u8]) {
     let Ok((time_ms, entries)) = bounded(0, || batch::open(input)) else { return };
-    let mut good = Vec::new();
-    let mut flaws = 0;
+    let mut valid = Vec::new();
+    let mut errors = 0;
     for entry in entries {
         match entry {
-            Ok(entry) => good.push(entry),
-            Err(_) => flaws += 1,
+            Ok(entry) => valid.push(entry),
+            Err(_) => errors += 1,
         }
     }
-    assert!(flaws <= 1, "the first flaw ends it");
-    let taken = BATCH_HEADER_BYTES + good.iter().map(BatchEntry::encoded_bytes).sum::<usize>();
-    assert_eq!(taken == input.len(), flaws == 0, "every byte is an entry's");
-    assert_eq!(write(time_ms, &good), input[..taken], "there is one way to write a batch");
+    assert!(errors <= 1, "iteration stops at the first error");
+    let consumed = BATCH_HEADER_BYTES + valid.iter().map(BatchEntry::encoded_bytes).sum::<usize>();
+    assert_eq!(consumed == input.len(), errors == 0, "no trailing bytes");
+    assert_eq!(encode_batch(time_ms, &valid), input[..consumed], "the encoding is canonical");
 
     let (mut service, mut twin) = (Service::new(SESSIONS), Service::new(SESSIONS));
-    for (op, entry) in (1..).map(OpNumber).zip(&good) {
-        command(entry.command);
-        // A value, its key and its pair; a result of all of them for each of several commands.
+    for (op, entry) in (1..).map(OpNumber).zip(&valid) {
+        check_command(entry.command);
+        // The bound covers the stored pairs, and a result that returns all of them for each of several commands.
         let result =
             bounded(4096 * input.len() + 65536, || service.apply(op, time_ms, *entry).map(<[u8]>::to_vec));
         if let Some(result) = &result {
-            outcome(result);
-            assert!(Outcome::parse(result).is_ok(), "a result is one");
-            assert!(result.len() <= KEPT_RESULT_BYTES_MAX, "what is kept is short");
+            check_outcome(result);
+            assert!(Outcome::parse(result).is_ok(), "the result parses");
+            assert!(result.len() <= KEPT_RESULT_BYTES_MAX, "cached results are bounded");
         }
-        assert_eq!(twin.apply(op, time_ms, *entry), result.as_deref(), "replicas answer alike");
+        assert_eq!(twin.apply(op, time_ms, *entry), result.as_deref(), "apply is deterministic");
         assert_eq!(service.digest(), twin.digest());
         assert_eq!(service.apply(op, time_ms, *entry), None, "a request is executed once");
         twin.apply(op, time_ms, *entry);
-        read(&service, entry.command);
+        check_read(&service, entry.command);
     }
-    let op = OpNumber(good.len() as u64);
+    let op = OpNumber(valid.len() as u64);
     let snapshot = service.snapshot(op);
     let bytes = snapshot.encode();
-    let (restored, at) = Service::restore(&bytes, SESSIONS).expect("what was written is read");
+    let (restored, at) = Service::restore(&bytes, SESSIONS).expect("the snapshot restores");
     assert_eq!((at, restored.digest(), restored.clock_ms()), (op, service.digest(), service.clock_ms()));
-    assert_eq!(restored.snapshot(op).encode(), bytes, "there is one way to write a state");
+    assert_eq!(restored.snapshot(op).encode(), bytes, "the encoding is canonical");
 }
 
-/// A read says something; of what is no read, at least a part is answered as invalid.
-fn read(service: &Service, command: &[u8]) {
+/// Checks that a read has a valid result, and that the read path rejects at least part of any other command.
+fn check_read(service: &Service, command: &[u8]) {
     let mut result = Vec::new();
     service.read(command, &mut result);
-    let parsed = Outcome::parse(&result).expect("a result is one");
+    let parsed = Outcome::parse(&result).expect("the result parses");
     if Command::parse(command).is_ok_and(|command| command.is_read())
         || ScriptCommand::parse(command).is_ok_and(|command| command.is_read())
     {
@@ -108,7 +108,7 @@ fn read(service: &Service, command: &[u8]) {
         |result: Option<&[u8]>| result.is_some_and(|result| Outcome::parse(result) == Ok(Outcome::Invalid));
     match parsed {
         Outcome::Results(results) => assert!(results.iter().any(invalid), "{parsed:?}"),
-        // It relies on what has changed.
+        // A watched key has changed.
         Outcome::Absent => assert!(matches!(Command::parse(command), Ok(Command::IfUnchanged { .. }))),
         parsed => assert_eq!(parsed, Outcome::Invalid),
     }

@@ -1,9 +1,10 @@
-//! Datagrams of clients, and what they carry: [`Packet::parse`], [`Command::parse`], [`Outcome::parse`].
+//! Fuzzes client datagrams and their contents: [`Packet::parse`], [`Command::parse`] and [`Outcome::parse`].
 
 use electrode::types::{OpNumber, ReplicaId, View};
 use paxos_demo::message::{
-    self, CHANGE_VOTE_BYTES, ChangeVote, ClientReply, ClientRequest, CopyPart, GetCopy, Have, Packet, Part,
-    READ, ReplyStatus, Row, RowReply, Standing, VoteAnswer, encode_status_reply, encode_status_request,
+    self, CHANGE_VOTE_BYTES, ChangeReply, ChangeStatus, ChangeVote, ClientReply, ClientRequest, Fragment,
+    FragmentAck, Packet, READ, ReadBatch, ReadBatchReply, ReplyStatus, SnapshotChunk, SnapshotRequest,
+    encode_status_reply, encode_status_request,
 };
 use paxos_demo::state_machine::{Command, Expiry, Outcome, SetCondition, SetOptions, Strings, Watched};
 
@@ -14,7 +15,7 @@ pub(super) const TARGET: Target = Target {
     name: "client_message",
     run,
     seeds,
-    words: &[
+    dictionary: &[
         b"\x02\x08\x01\x00\x00\x00",
         b"\x0f\x00\x02\x00\x00\x00",
         b"\x05\xff\xff\xff\xff",
@@ -22,10 +23,10 @@ pub(super) const TARGET: Target = Target {
         b"\xff\xff\xff\xff",
     ],
     bytes_max: 1400,
-    thousands: 1000,
+    kilo_executions: 1000,
 };
 
-/// One of each command.
+/// Returns an encoded example of each command.
 pub(super) fn commands() -> Vec<Vec<u8>> {
     let (key, value) = (&b"key"[..], &b"value"[..]);
     let keys: [&[u8]; 2] = [b"a", b"key"];
@@ -54,13 +55,13 @@ pub(super) fn commands() -> Vec<Vec<u8>> {
     commands.extend(options.map(|options| Command::SetWith { key, value, options }));
     let encode = |command: &Command<'_>| command.encoded().expect("short");
     let mut encoded: Vec<_> = commands.iter().map(encode).collect();
-    let several: Vec<&[u8]> = encoded[..3].iter().map(Vec::as_slice).collect();
-    let several = Strings::new(&several);
-    let many = encode(&Command::Many { commands: several });
+    let nested: Vec<&[u8]> = encoded[..3].iter().map(Vec::as_slice).collect();
+    let nested = Strings::new(&nested);
+    let many = encode(&Command::Many { commands: nested });
     let watch = encode(&Command::Watch { keys: strings });
     let mut watched = Watched::default();
     watched.add(&keys, 1);
-    let if_unchanged = encode(&Command::IfUnchanged { watched: &watched.bytes(), commands: several });
+    let if_unchanged = encode(&Command::IfUnchanged { watched: &watched.bytes(), commands: nested });
     let set = encode(&Command::Set { key: keys[0], value: b"v" });
     let commit = encode(&Command::Commit { watched: &watched.bytes(), commands: Strings::new(&[&set]) });
     encoded.extend([many, watch, if_unchanged, commit, encode(&Command::Clock)]);
@@ -96,25 +97,27 @@ fn seeds() -> Vec<Vec<u8>> {
     add(&|out| ClientReply { status: ReplyStatus::NotLeader, result: b"", ..reply }.encode(out));
     add(&|out| ClientReply { status: ReplyStatus::Large, result: &large, ..reply }.encode(out));
     let part =
-        Part { client: 4, request: 1, attempt: 2, total_bytes: 10, offset: 7, asks: true, bytes: b"abc" };
+        Fragment { client: 4, request: 1, attempt: 2, total_bytes: 10, offset: 7, asks: true, bytes: b"abc" };
     add(&|out| part.encode(out));
-    add(&|out| Have { client: 4, request: 1, have: 3 }.encode(out));
-    let question = GetCopy { nonce: 9, op: OpNumber(1), oldest: OpNumber(2), offset: 3, bytes: 60 };
-    add(&|out| question.encode(out));
-    add(&|out| CopyPart { nonce: 9, op: OpNumber(1), total_bytes: 8, offset: 5, bytes: b"abc" }.encode(out));
-    let wish = ChangeVote { nonce: 9, member: ReplicaId(3), votes: true, only_tries: false };
-    add(&|out| wish.encode(out));
-    add(&|out| VoteAnswer { nonce: 9, standing: Standing::UnderWay, text: "later" }.encode(out));
+    add(&|out| FragmentAck { client: 4, request: 1, have: 3 }.encode(out));
+    let query = SnapshotRequest { nonce: 9, op: OpNumber(1), oldest: OpNumber(2), offset: 3, bytes: 60 };
+    add(&|out| query.encode(out));
+    add(&|out| {
+        SnapshotChunk { nonce: 9, op: OpNumber(1), total_bytes: 8, offset: 5, bytes: b"abc" }.encode(out)
+    });
+    let change = ChangeVote { nonce: 9, member: ReplicaId(3), votes: true, only_tries: false };
+    add(&|out| change.encode(out));
+    add(&|out| ChangeReply { nonce: 9, standing: ChangeStatus::UnderWay, text: "later" }.encode(out));
     let (mut read, mut reads, mut results) = (Vec::new(), Vec::new(), Vec::new());
     ClientRequest { client: 4, request: READ | 1, attempt: 1, command: b"abc" }
         .encode(&mut read)
         .expect("it is short");
     for _ in 0..2 {
-        Row::push(&mut reads, &read);
-        RowReply::push(&mut results, ReplicaId(1), b"abc");
+        ReadBatch::push(&mut reads, &read);
+        ReadBatchReply::push(&mut results, ReplicaId(1), b"abc");
     }
-    add(&|out| Row { client: 9, number: 1, reads: &reads, bytes: 200 }.encode(out));
-    add(&|out| RowReply { client: 9, number: 1, view: View(3), results: &results }.encode(out));
+    add(&|out| ReadBatch { client: 9, number: 1, reads: &reads, bytes: 200 }.encode(out));
+    add(&|out| ReadBatchReply { client: 9, number: 1, view: View(3), results: &results }.encode(out));
     add(&|out| encode_status_request(9, 0, out));
     add(&|out| encode_status_request(9, 40, out));
     add(&|out| encode_status_reply(9, b"{}", out));
@@ -126,8 +129,8 @@ fn run(input: &[u8]) {
     let mut written = Vec::new();
     match packet {
         Packet::Request(request) => {
-            request.encode(&mut written).expect("it fitted before");
-            command(request.command);
+            request.encode(&mut written).expect("parsed input is within the limits");
+            check_command(request.command);
             let mut copy = input.to_vec();
             ClientRequest::set_attempt(&mut copy, 77);
             assert_eq!(Packet::parse(&copy), Ok(Packet::Request(ClientRequest { attempt: 77, ..request })));
@@ -135,10 +138,10 @@ fn run(input: &[u8]) {
         Packet::Reply(reply) => {
             reply.encode(&mut written);
             assert_eq!(reply.encoded_bytes(), written.len());
-            outcome(reply.result);
+            check_outcome(reply.result);
             if let Some((bytes, checksum)) = reply.large() {
-                let again = [&(bytes as u32).to_le_bytes()[..], &checksum.to_le_bytes()].concat();
-                assert_eq!(reply.result, again, "all of a description is read");
+                let encoded = [&(bytes as u32).to_le_bytes()[..], &checksum.to_le_bytes()].concat();
+                assert_eq!(reply.result, encoded, "no trailing bytes");
             }
         }
         Packet::Part(part) => {
@@ -147,41 +150,41 @@ fn run(input: &[u8]) {
         }
         Packet::Have(have) => have.encode(&mut written),
         Packet::StatusRequest { nonce, bytes } => {
-            assert_eq!(bytes, input.len(), "a reply may not be longer");
+            assert_eq!(bytes, input.len(), "the request size bounds the reply");
             encode_status_request(nonce, bytes, &mut written);
         }
-        Packet::ChangeVote(question) => {
-            assert_eq!(CHANGE_VOTE_BYTES, input.len(), "an answer may not be longer");
-            question.encode(&mut written);
+        Packet::ChangeVote(query) => {
+            assert_eq!(CHANGE_VOTE_BYTES, input.len(), "the request size bounds the reply");
+            query.encode(&mut written);
         }
-        Packet::ChangePlace(wish) => wish.encode(&mut written),
+        Packet::ChangePlace(change) => change.encode(&mut written),
         Packet::Roster(roster) => roster.encode(&mut written),
-        Packet::Row(row) => {
-            assert!(row.requests().count() * 80 < input.len(), "each read takes its room");
-            row.requests().for_each(|request| command(request.command));
-            row.encode(&mut written);
+        Packet::Row(batch) => {
+            assert!(batch.requests().count() * 80 < input.len(), "each read has a minimum size");
+            batch.requests().for_each(|request| check_command(request.command));
+            batch.encode(&mut written);
         }
-        Packet::RowReply(row) => {
-            row.replies(std::iter::repeat((4, READ))).for_each(|reply| outcome(reply.result));
-            row.encode(&mut written);
+        Packet::RowReply(batch) => {
+            batch.replies(std::iter::repeat((4, READ))).for_each(|reply| check_outcome(reply.result));
+            batch.encode(&mut written);
         }
-        Packet::VoteAnswer(answer) => answer.encode(&mut written),
+        Packet::VoteAnswer(response) => response.encode(&mut written),
         Packet::StatusReply { nonce, json } => encode_status_reply(nonce, json, &mut written),
-        Packet::GetCopy(question) => {
-            assert_eq!(question.bytes, input.len(), "an answer may not be longer");
-            question.encode(&mut written);
+        Packet::GetCopy(query) => {
+            assert_eq!(query.bytes, input.len(), "the request size bounds the reply");
+            query.encode(&mut written);
         }
         Packet::Copy(part) => part.encode(&mut written),
         Packet::Peer(body) => written = [&[message::TAG_PEER], body].concat(),
     }
-    assert_eq!(written, input, "there is one way to write a datagram");
+    assert_eq!(written, input, "the encoding is canonical");
 }
 
-/// Bytes that are a command are written again in one way, and so is what is in it.
-pub(super) fn command(bytes: &[u8]) {
+/// Checks that a valid command has a canonical encoding and valid nested commands.
+pub(super) fn check_command(bytes: &[u8]) {
     let Ok(command) = bounded(0, || Command::parse(bytes)) else { return };
-    let written = command.encoded().expect("it fitted before");
-    assert_eq!(written, bytes, "there is one way to write a command");
+    let written = command.encoded().expect("parsed input is within the limits");
+    assert_eq!(written, bytes, "the encoding is canonical");
     if let Command::Many { commands } = command {
         assert!(
             commands.iter().all(|inner| !matches!(Command::parse(inner), Err(_) | Ok(Command::Many { .. })))
@@ -193,14 +196,14 @@ pub(super) fn command(bytes: &[u8]) {
     }
 }
 
-/// Likewise for a result.
-pub(super) fn outcome(bytes: &[u8]) {
+/// Checks that a valid result has a canonical encoding.
+pub(super) fn check_outcome(bytes: &[u8]) {
     let Ok(outcome) = bounded(0, || Outcome::parse(bytes)) else { return };
     let mut written = Vec::new();
     outcome.encode(&mut written);
-    assert_eq!(written, bytes, "there is one way to write a result");
+    assert_eq!(written, bytes, "the encoding is canonical");
     if let Outcome::Values(values) | Outcome::Results(values) = outcome {
-        let taken: usize = values.iter().map(|value| 4 + value.map_or(0, <[u8]>::len)).sum();
-        assert_eq!(taken + 1, bytes.len(), "every value is read");
+        let consumed: usize = values.iter().map(|value| 4 + value.map_or(0, <[u8]>::len)).sum();
+        assert_eq!(consumed + 1, bytes.len(), "every value is read");
     }
 }

@@ -1,4 +1,4 @@
-//! `cluster.toml`: [`ClusterConfig::parse`].
+//! Fuzzes the parser of `cluster.toml`, [`ClusterConfig::parse`].
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ pub(super) const TARGET: Target = Target {
     name: "cluster_config",
     run,
     seeds,
-    words: &[
+    dictionary: &[
         b"\n[[replicas]]\nindex = 1\naddress = \"10.0.0.2:7100\"\n",
         b"[timeouts]\n",
         b"[offloads]\n",
@@ -35,17 +35,17 @@ pub(super) const TARGET: Target = Target {
         b"{a={a={a=",
     ],
     bytes_max: 2048,
-    thousands: 1000,
+    kilo_executions: 1000,
 };
 
 fn seeds() -> Vec<Vec<u8>> {
-    let of = |replicas: Vec<SocketAddr>| ClusterConfig::new(1, replicas);
-    let ipv4 = of((1u8..=3).map(|i| ([10, 0, 0, i], 7100).into()).collect());
-    let ipv6 = of((1u16..=5).map(|i| ([0xfd00, 0, 0, 0, 0, 0, 0, i], 7100).into()).collect());
+    let config_for = |replicas: Vec<SocketAddr>| ClusterConfig::new(1, replicas);
+    let ipv4 = config_for((1u8..=3).map(|i| ([10, 0, 0, i], 7100).into()).collect());
+    let ipv6 = config_for((1u16..=5).map(|i| ([0xfd00, 0, 0, 0, 0, 0, 0, i], 7100).into()).collect());
     let disk =
         ClusterConfig { durability: Durability::Disk, log_slots: 1024, quorum_window: 512, ..ipv4.clone() };
     let mut seeds: Vec<Vec<u8>> = [&ipv4, &ipv6, &disk].map(|config| config.to_toml().into_bytes()).into();
-    // Files of a few lines, each beside a limit, on either side of it.
+    // Short files with values on either side of each limit.
     let lines = [
         "",
         "log_slots = 1024\nquorum_window = 1024\n",
@@ -75,25 +75,25 @@ fn seeds() -> Vec<Vec<u8>> {
 }
 
 fn run(input: &[u8]) {
-    // A file that is no UTF-8 is refused by whoever reads it.
+    // Invalid UTF-8 is rejected when the file is read, before parsing.
     let text = String::from_utf8_lossy(input);
-    // The tree of a document takes some hundred bytes a value, and a value takes two bytes.
+    // A value can be as short as two bytes, and takes a few hundred in the document tree.
     match bounded(512 * text.len() + 65536, || ClusterConfig::parse(&text)) {
         Ok(config) => check(&config),
         Err(ConfigError::Line { path, line, reason }) => {
             assert_eq!(path, None);
             let lines = 1 + text.matches('\n').count();
             assert!((1..=lines).contains(&line), "line {line} of {lines}");
-            assert!(!reason.is_empty() && !reason.contains('\n'), "one line says why: {reason:?}");
+            assert!(!reason.is_empty() && !reason.contains('\n'), "the reason is one line: {reason:?}");
         }
-        Err(other) => panic!("a text is neither read nor written: {other}"),
+        Err(other) => panic!("parsing does no I/O: {other}"),
     }
 }
 
 fn check(config: &ClusterConfig) {
     assert!((1..=32).contains(&config.replicas.len()));
     assert!(config.replicas.iter().all(|replica| replica.is_ipv6() == config.is_ipv6()), "one family");
-    // A host that is named has no address here.
+    // Parsing does not resolve host names.
     let is_known = |address: &&SocketAddr| !address.ip().is_unspecified();
     let known: BTreeSet<_> = config.replicas.iter().filter(is_known).collect();
     let named: BTreeSet<_> = config.host_names.addresses.values().collect();
@@ -101,8 +101,8 @@ fn check(config: &ClusterConfig) {
     assert!(config.log_slots.is_power_of_two() && config.quorum_window.is_power_of_two());
     assert!(config.quorum_window <= config.log_slots);
     let payload_bytes = config.payload_bytes_max;
-    let room = if config.is_ipv6() { PAYLOAD_BYTES_MAX_IPV6 } else { PAYLOAD_BYTES_MAX_DEFAULT };
-    assert!((PAYLOAD_BYTES_MIN..=room).contains(&payload_bytes));
+    let limit = if config.is_ipv6() { PAYLOAD_BYTES_MAX_IPV6 } else { PAYLOAD_BYTES_MAX_DEFAULT };
+    assert!((PAYLOAD_BYTES_MIN..=limit).contains(&payload_bytes));
     assert!(
         u64::from(config.log_slots) * u64::from(config.prepare_bytes_max()) <= LOG_BYTES_MAX,
         "locked memory is bounded"
@@ -112,9 +112,9 @@ fn check(config: &ClusterConfig) {
     assert_ne!(config.config_hash(), 0);
 
     let text = config.to_toml();
-    let again =
-        ClusterConfig::parse(&text).unwrap_or_else(|e| panic!("what was written is refused: {e}\n{text}"));
-    assert_eq!(&again, config, "what was written says something else");
-    assert_eq!(again.config_hash(), config.config_hash());
-    assert_eq!(again.to_toml(), text);
+    let reparsed =
+        ClusterConfig::parse(&text).unwrap_or_else(|e| panic!("generated TOML is rejected: {e}\n{text}"));
+    assert_eq!(&reparsed, config, "the configuration round-trips");
+    assert_eq!(reparsed.config_hash(), config.config_hash());
+    assert_eq!(reparsed.to_toml(), text);
 }

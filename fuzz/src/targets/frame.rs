@@ -1,17 +1,17 @@
-//! A whole Ethernet frame and a state that it meets: [`electrode::model`], the ingress programs in Rust. (Model and
-//! programs are compared elsewhere; here are laws that hold of any frame.)
+//! Fuzzes [`electrode::model`], the Rust model of the ingress programs, with Ethernet frames.
+//! It checks invariants that hold for any frame. Other tests compare the model with the programs.
 //!
-//! The first byte chooses the state: bit 0 leader, bit 1 IPv6, bit 2 frozen, bit 3 log only, bit 4 slots of 16
-//! bytes. With bit 7 what follows is a UDP payload that is sent as by the member that it should come from, so that
-//! mutations get past addresses and checksums.
+//! The first byte selects the state: bit 0 leader, bit 1 IPv6, bit 2 frozen, bit 3 log only, bit 4 slots of
+//! 16 bytes. With bit 7, the rest is a UDP payload that is wrapped in a valid frame, so that mutations get
+//! past the address and checksum checks.
 
 use std::net::SocketAddr;
 
 use electrode::abi::{Kind, Verdict};
-use electrode::answers::{ASK_BYTES, Answer, Caller, Question, Row, places};
 use electrode::model::frame::{self, Checksum};
 use electrode::model::params::{BUSY_TRIES, SWAP_TRIES};
 use electrode::model::{Action, Config, Kernel, Params, Round};
+use electrode::read_cache::{CacheEntry, ClientHash, QUERY_HEADER_BYTES, Query, ReadBatch, slots};
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::wire::{self, Origin};
 use electrode::words::{self, GateState, GateWord};
@@ -25,9 +25,9 @@ pub(super) const TARGET: Target = Target {
     name: "frame",
     run,
     seeds,
-    words: &[b"\x08\x00\x45\x00", b"\x86\xdd\x60\x00", b"ELEC\x01", b"\x00\x00\x00\x00\x00\x00\x01\x00"],
+    dictionary: &[b"\x08\x00\x45\x00", b"\x86\xdd\x60\x00", b"ELEC\x01", b"\x00\x00\x00\x00\x00\x00\x01\x00"],
     bytes_max: 512,
-    thousands: 1000,
+    kilo_executions: 1000,
 };
 
 const LEAD: u8 = 1;
@@ -82,10 +82,10 @@ fn kernel(flags: u8) -> Kernel {
     kernel.control.released = 6;
     kernel.control.own_mac = words::mac_word(Some(MACS[1]));
     if flags & LEAD != 0 {
-        let question = Question::of(&ask()).expect("it is one");
-        let place = places(question.hash(0), 4)[0];
-        kernel.answers[place as usize] = Answer::new(0, &question, &[7; 100]);
-        let caller = Caller::new(0, kernel.config.members[1]);
+        let query = Query::of(&cached_query()).expect("a valid query");
+        let slot = slots(query.hash(0), 4)[0];
+        kernel.answers[slot as usize] = CacheEntry::new(0, &query, &[7; 100]);
+        let caller = ClientHash::new(0, kernel.config.members[1]);
         kernel.callers[caller.index(4)] = caller.word(0);
         kernel.control.answer_until_ns = 1;
     }
@@ -96,20 +96,22 @@ fn kernel(flags: u8) -> Kernel {
     kernel
 }
 
-/// A client's question that was answered before.
-fn ask() -> Vec<u8> {
+/// Returns a query whose response is in the read cache.
+fn cached_query() -> Vec<u8> {
     [[1, 0, 4, 0, 1, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 128].as_slice(), b"who?"].concat()
 }
 
 fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     let client = Origin { group: 7, config_hash: 0x1122_3344_5566_7788, sender: None, incarnation: 0 };
-    let row = [[14 | 64 << 16, 9, 1u64 << 62].as_bytes(), &ask(), &[0; 4], &ask(), &[0; 200]].concat();
-    for (flags, asked) in [(LEAD, ask()), (LEAD | IPV6, ask()), (LEAD, row)] {
-        let header = client.message(View(0), ReplicaSet::EMPTY, asked.len() as u16);
-        let question = [header.as_bytes(), &asked].concat();
-        seeds.push([&[flags | WRAP], &question[..]].concat());
-        seeds.push([vec![flags], wrap(flags, &question)].concat());
+    let batch =
+        [[14 | 64 << 16, 9, 1u64 << 62].as_bytes(), &cached_query(), &[0; 4], &cached_query(), &[0; 200]]
+            .concat();
+    for (flags, request) in [(LEAD, cached_query()), (LEAD | IPV6, cached_query()), (LEAD, batch)] {
+        let header = client.message(View(0), ReplicaSet::EMPTY, request.len() as u16);
+        let query = [header.as_bytes(), &request].concat();
+        seeds.push([&[flags | WRAP], &query[..]].concat());
+        seeds.push([vec![flags], wrap(flags, &query)].concat());
     }
     let leader = Origin { sender: Some(ReplicaId(0)), incarnation: 20, ..client };
     seeds.push([&[WRAP], leader.ask_tail(View(3), 1, ReplicaSet::all(3)).as_bytes()].concat());
@@ -123,7 +125,7 @@ fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// The frame that brings `datagram` from the leader to member 1, or from member 1 to the leader.
+/// Builds a frame that carries `datagram` from the leader to member 1, or back with `LEAD`.
 fn wrap(flags: u8, datagram: &[u8]) -> Vec<u8> {
     let members = members(flags);
     let (from, to) = if flags & LEAD == 0 { (members[0], members[1]) } else { (members[1], members[0]) };
@@ -135,7 +137,7 @@ fn run(input: &[u8]) {
     let frame = if flags & WRAP == 0 { rest.to_vec() } else { wrap(flags, rest) };
     let before = kernel(flags);
     let mut after = before.clone();
-    // The frame that it works on, a copy in the log, and a reply.
+    // The bound covers a working copy of the frame, a copy in the log and a reply.
     let outcome = bounded(4 * frame.len() + 4096, || after.process(&frame));
 
     let counted = |verdict: &Verdict| after.counter(*verdict) - before.counter(*verdict);
@@ -145,24 +147,29 @@ fn run(input: &[u8]) {
     match &outcome.action {
         Action::Pass => assert!(name.starts_with("pass_"), "{name} passes"),
         Action::Drop => assert!(name.starts_with("drop_"), "{name} drops"),
-        Action::Reply(reply) if outcome.verdict == Verdict::TxAnswer => check_answer(&before, &frame, reply),
+        Action::Reply(reply) if outcome.verdict == Verdict::TxAnswer => {
+            check_cached_response(&before, &frame, reply)
+        }
         Action::Reply(reply) => check_reply(&before, &after, &frame, reply),
     }
 
-    // F10: state, epoch and view are user space's; the tail only grows, and by what was logged alone.
-    let (was, is) = (before.gate(), after.gate());
-    assert_eq!((was.state, was.epoch, &before.config), (is.state, is.epoch, &after.config));
-    assert!(!is.busy, "F7: the log is let go");
+    // F10: only user space changes the state, epoch and view. The tail advances only when a Prepare is logged.
+    let (old_gate, new_gate) = (before.gate(), after.gate());
+    assert_eq!(
+        (old_gate.state, old_gate.epoch, &before.config),
+        (new_gate.state, new_gate.epoch, &after.config)
+    );
+    assert!(!new_gate.busy, "F7: the busy bit is cleared");
     let logs = matches!(outcome.verdict, Verdict::TxAck | Verdict::DropLogged);
-    assert_eq!(is.op > was.op, logs, "{name} and the tail");
+    assert_eq!(new_gate.op > old_gate.op, logs, "{name} and the tail");
     if !logs {
         assert_eq!(before.slots, after.slots, "{name} writes no slot");
     }
     let votes = outcome.verdict == Verdict::DropVote || name.contains("quorum");
     assert_eq!(before.rounds != after.rounds, votes, "{name} and the rounds");
 
-    // The same frame again is never logged or counted again.
-    let again = after.clone().process(&frame);
+    // A duplicate frame is neither logged nor counted again.
+    let duplicate = after.clone().process(&frame);
     let repeated = match outcome.verdict {
         Verdict::TxAck => Verdict::TxAckRepeated,
         Verdict::DropLogged if before.params.log_only => Verdict::DropNotDurable,
@@ -170,41 +177,41 @@ fn run(input: &[u8]) {
         Verdict::DropVote => Verdict::DropVoteRepeated,
         same => same,
     };
-    assert_eq!(again.verdict, repeated, "a second time, after {name}");
-    if let (Action::Reply(first), Action::Reply(second)) = (&outcome.action, &again.action) {
+    assert_eq!(duplicate.verdict, repeated, "a second time, after {name}");
+    if let (Action::Reply(first), Action::Reply(second)) = (&outcome.action, &duplicate.action) {
         assert_eq!(first, second, "A2: an ack is a function of its packet");
     }
 }
 
-/// L14: whoever asked gets the answer to what he asked, while this one leads.
-fn check_answer(before: &Kernel, frame: &[u8], reply: &[u8]) {
-    let asked = frame::parse(frame, before.params.own).expect("an answered frame is ours");
-    let (_, question) = wire::parse(asked.payload(frame)).expect("and well-formed");
-    let datagram = frame::parse(reply, asked.from).expect("the answer is for whoever asked");
+/// L14: only a leader serves from the read cache, and the sender gets the response to its own query.
+fn check_cached_response(before: &Kernel, frame: &[u8], reply: &[u8]) {
+    let request = frame::parse(frame, before.params.own).expect("an answered frame is ours");
+    let (_, query) = wire::parse(request.payload(frame)).expect("the request is well-formed");
+    let datagram = frame::parse(reply, request.from).expect("the response goes to the sender");
     assert!(datagram.checksum_is_right(reply));
-    let (_, told) = wire::parse(datagram.payload(reply)).expect("the answer is well-formed");
-    let answers = |question| {
-        before.answers.iter().flatten().filter_map(|answer| answer.to(question)).collect::<Vec<_>>()
+    let (_, response) = wire::parse(datagram.payload(reply)).expect("the answer is well-formed");
+    let responses = |query| {
+        before.answers.iter().flatten().filter_map(|answer| answer.respond_to(query)).collect::<Vec<_>>()
     };
-    if let Some(row) = Row::of(question) {
-        assert!(told.len() <= question.len(), "no answer to a row is longer than the row");
-        let (mut next, mut count) = (Some(ASK_BYTES), 0);
+    if let Some(batch) = ReadBatch::of(query) {
+        assert!(response.len() <= query.len(), "no amplification");
+        let (mut next, mut count) = (Some(QUERY_HEADER_BYTES), 0);
         while let Some(at) = next {
-            let (question, after) = row.question_at(at).expect("all of it is questions");
-            assert_eq!(answers(question).len(), 1);
+            let (query, after) = batch.query_at(at).expect("the batch contains only queries");
+            assert_eq!(responses(query).len(), 1);
             (next, count) = (after, count + 1);
         }
-        assert_eq!(told[32..], [&[7; 76][..], &[0; 4]].concat().repeat(count));
+        assert_eq!(response[32..], [&[7; 76][..], &[0; 4]].concat().repeat(count));
     } else {
-        assert_eq!(answers(question), [told]);
+        assert_eq!(responses(query), [response]);
     }
     assert_eq!(before.gate().state, GateState::Lead);
 }
 
-/// F9, L16: what is acknowledged or told is held, and the ack says exactly that.
+/// F9, L16: an ack or tail report covers only logged ops, and echoes the request.
 fn check_reply(before: &Kernel, after: &Kernel, frame: &[u8], reply: &[u8]) {
     let prepare = frame::parse(frame, before.params.own).expect("an answered frame is ours");
-    let (header, _) = wire::parse(prepare.payload(frame)).expect("and well-formed");
+    let (header, _) = wire::parse(prepare.payload(frame)).expect("the request is well-formed");
     let datagram = frame::parse(reply, prepare.from).expect("the ack is for the sender");
     assert_eq!(datagram.from, before.params.own);
     assert!(datagram.checksum_is_right(reply));
@@ -216,5 +223,5 @@ fn check_reply(before: &Kernel, after: &Kernel, frame: &[u8], reply: &[u8]) {
     assert_eq!((ack.kind(), payload.len()), (Some(kind), 0));
     assert_eq!(ack.batch(), wire::Batch { last, ..header.batch() });
     assert!(ack.last() <= after.gate().op, "A1: acked implies logged");
-    assert_eq!(before.gate().state, GateState::Follow, "F2: nothing is acked through another gate");
+    assert_eq!(before.gate().state, GateState::Follow, "F2: only a follower acks");
 }

@@ -1,4 +1,4 @@
-//! The targets, one a file: what they read, and what must hold of it.
+//! The fuzz targets, one per module.
 
 mod batch;
 mod client_message;
@@ -12,24 +12,24 @@ mod wire;
 
 /// A parser under test.
 pub struct Target {
-    /// Names corpus and regressions.
+    /// The name, also used for the corpus file and the regressions directory.
     pub name: &'static str,
-    /// Judges one input.
+    /// Checks one input.
     ///
     /// # Panics
     /// If a property does not hold.
     pub run: fn(&[u8]),
-    /// Inputs made of real encodings, to begin with.
+    /// Returns valid encodings to start from.
     pub seeds: fn() -> Vec<Vec<u8>>,
-    /// What mutations put in.
-    pub words: &'static [&'static [u8]],
-    /// Longest input that is worth making.
+    /// Tokens that mutations insert.
+    pub dictionary: &'static [&'static [u8]],
+    /// The maximum length of generated inputs.
     pub bytes_max: usize,
     /// Executions in `scripts/test --full`, in thousands.
-    pub thousands: u64,
+    pub kilo_executions: u64,
 }
 
-/// All of them; those that take longest come first, so that all are done at about the same time.
+/// All targets, slowest first so that parallel workers finish at about the same time.
 pub const ALL: [Target; 9] = [
     resp::TARGET,
     cluster_config::TARGET,
@@ -42,7 +42,7 @@ pub const ALL: [Target; 9] = [
     wire::TARGET,
 ];
 
-/// The target of this name.
+/// Returns the target called `name`.
 pub fn find(name: &str) -> Option<&'static Target> {
     static TARGETS: [Target; 9] = ALL;
     TARGETS.iter().find(|target| target.name == name)

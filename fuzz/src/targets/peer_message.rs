@@ -1,11 +1,11 @@
-//! What replicas say to each other: [`codec::decode`] and `PeerMessage::is_plausible`.
+//! Fuzzes peer messages: [`codec::decode`] and `PeerMessage::is_plausible`.
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, View};
+use electrode_replica::core::Voters;
 use paxos_demo::codec::{self, MESSAGE_BYTES_MAX};
 use paxos_demo::message::{Packet, TAG_PEER};
 use paxos_demo::peer::{PeerMessage, Refusal, ViewStart, Vote};
-use paxos_demo::replica::Electorate;
 
 use super::Target;
 use crate::memory::bounded;
@@ -14,7 +14,7 @@ pub(super) const TARGET: Target = Target {
     name: "peer_message",
     run,
     seeds,
-    words: &[
+    dictionary: &[
         b"\xfb\xff\xff",
         b"\xfc\xff\xff\xff\xff",
         b"\xfd\xff\xff\xff\xff\xff\xff\xff\xff",
@@ -23,7 +23,7 @@ pub(super) const TARGET: Target = Target {
         b"\xfe",
     ],
     bytes_max: MESSAGE_BYTES_MAX + 8,
-    thousands: 1000,
+    kilo_executions: 1000,
 };
 
 fn seeds() -> Vec<Vec<u8>> {
@@ -31,7 +31,7 @@ fn seeds() -> Vec<Vec<u8>> {
     let start = ViewStart { origin: View(5), length: op, last_op: OpNumber(301), commit: OpNumber(299) };
     let (payload, bytes) = (Bytes::from_static(b"batch"), Bytes::from_static(b"bytes"));
     let vote = Vote { last_normal_view: View(6), last_op: op, commit: OpNumber(3) };
-    let who = Electorate::founders(5);
+    let voters = Voters::initial(5);
     let messages = [
         PeerMessage::Hello { config_hash: u64::MAX, born: 3 },
         PeerMessage::Welcome { config_hash: 1, incarnation: u32::MAX, born: 0 },
@@ -63,34 +63,34 @@ fn seeds() -> Vec<Vec<u8>> {
         PeerMessage::AskFingerprint { op },
         PeerMessage::Met { incarnation: 3, life: u32::MAX, in_view: view, held: op },
         PeerMessage::Remembers { life: 2 },
-        PeerMessage::Voters { who, members: 5 },
-        PeerMessage::DoViewChangeAmong { view, vote, who },
+        PeerMessage::Voters { who: voters, members: 5 },
+        PeerMessage::DoViewChangeAmong { view, vote, who: voters },
     ];
     messages.iter().map(|message| codec::encode(message)[1..].to_vec()).collect()
 }
 
 fn run(input: &[u8]) {
-    // Bincode takes the bytes that a length claims before it looks for them, but no more than its limit: one datagram.
+    // Bincode allocates for a length field before it reads the data, up to its limit of one datagram.
     let Ok(message) = bounded(2 * MESSAGE_BYTES_MAX + 256, || codec::decode(input)) else { return };
     assert!(input.len() <= MESSAGE_BYTES_MAX);
 
-    // Whatever way a number was written, it is read back as it is written here.
+    // Integers have several encodings, so compare messages rather than bytes.
     let written = codec::encode(&message);
     assert_eq!(written[0], TAG_PEER);
-    let Ok(Packet::Peer(body)) = Packet::parse(&written) else { panic!("its tag is another's") };
-    assert_eq!(codec::decode(body).expect("what was written is read"), message);
-    assert!(body.len() <= input.len(), "and there is no shorter way");
+    let Ok(Packet::Peer(body)) = Packet::parse(&written) else { panic!("not a peer message") };
+    assert_eq!(codec::decode(body).expect("the encoding is valid"), message);
+    assert!(body.len() <= input.len(), "the encoding is minimal");
     for cut in [body.len() / 2, body.len() - 1] {
         assert!(codec::decode(&body[..cut]).is_err(), "cut to {cut} bytes");
     }
-    assert!(codec::decode(&[body, &[0]].concat()).is_err(), "nothing may follow");
+    assert!(codec::decode(&[body, &[0]].concat()).is_err(), "trailing bytes are rejected");
 
-    // A replica that has come further believes whatever it would have believed before.
-    let believed: Vec<bool> =
+    // A message that is plausible in one view is plausible in all later views.
+    let plausible: Vec<bool> =
         [0, 5, 1 << 33, u64::MAX].map(|own| message.is_plausible(View(own))).into_iter().collect();
-    assert!(believed.is_sorted(), "{message:?}: {believed:?}");
+    assert!(plausible.is_sorted(), "{message:?}: {plausible:?}");
     if let PeerMessage::NewState { first, last, .. } = &message
-        && believed[3]
+        && plausible[3]
     {
         assert!(first <= last && last.0 < 1 << 48, "{message:?}");
     }

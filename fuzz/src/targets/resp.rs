@@ -1,7 +1,6 @@
-//! Redis clients: [`wire::next_request`] as a connection calls it, on bytes that arrive in any pieces, and
-//! [`command::translate`] on what comes out.
+//! Fuzzes Redis requests: [`wire::next_request`] on input that arrives in arbitrary chunks, then [`command::translate`].
 //!
-//! The first two bytes say how the rest is cut: a seed, and the longest piece.
+//! The first two bytes control the chunking: a seed and the maximum chunk length.
 
 use fastrand::Rng;
 use paxos_demo::resp::command;
@@ -15,7 +14,7 @@ pub(super) const TARGET: Target = Target {
     name: "resp",
     run,
     seeds,
-    words: &[
+    dictionary: &[
         b"*1\r\n$4\r\nPING\r\n",
         b"*-1\r\n",
         b"$-1\r\n",
@@ -35,7 +34,7 @@ pub(super) const TARGET: Target = Target {
         b"NX",
     ],
     bytes_max: 512,
-    thousands: 1000,
+    kilo_executions: 1000,
 };
 
 type Requests = Vec<Vec<Vec<u8>>>;
@@ -82,7 +81,7 @@ fn seeds() -> Vec<Vec<u8>> {
     inputs.map(|bytes| [&[7, 5], &bytes[..]].concat()).collect()
 }
 
-/// A request as programs send it.
+/// Encodes a request as a RESP array.
 fn array(arguments: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", arguments.len()).into_bytes();
     for argument in arguments {
@@ -93,56 +92,56 @@ fn array(arguments: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// What a connection makes of bytes that arrive in these pieces, and the error that ends it.
-fn requests<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> (Requests, Option<ProtocolError>) {
+/// Parses the chunks as a connection does. Returns the requests and the first protocol error, if any.
+fn parse_chunks<'a>(chunks: impl Iterator<Item = &'a [u8]>) -> (Requests, Option<ProtocolError>) {
     let (mut input, mut progress, mut found) = (Vec::new(), Progress::default(), Requests::new());
-    for piece in pieces {
-        input.extend_from_slice(piece);
-        let mut taken = 0;
+    for chunk in chunks {
+        input.extend_from_slice(chunk);
+        let mut consumed = 0;
         loop {
-            let (rest, mut text) = (&input[taken..], Vec::new());
-            // The list of arguments and the decoder's own, two or three words for each six bytes.
+            let (rest, mut text) = (&input[consumed..], Vec::new());
+            // The bound covers the argument list and the decoder's copy: two or three machine words per six bytes of input.
             let next = bounded(32 * rest.len() + 4096, || wire::next_request(rest, &mut progress, &mut text));
             match next {
                 Ok(Some((arguments, length))) => {
                     assert!((1..=rest.len()).contains(&length), "a request of {length} bytes");
-                    taken += length;
+                    consumed += length;
                     found.push(arguments.iter().map(|argument| argument.to_vec()).collect());
                 }
                 Ok(None) => break,
                 Err(error) => return (found, Some(error)),
             }
         }
-        input.drain(..taken);
+        input.drain(..consumed);
     }
     (found, None)
 }
 
 fn run(input: &[u8]) {
     let [seed, longest, bytes @ ..] = input else { return };
-    let whole = requests([bytes].into_iter());
+    let whole = parse_chunks([bytes].into_iter());
     let mut rng = Rng::with_seed(u64::from(*seed));
     let mut rest = bytes;
-    let pieces = std::iter::from_fn(|| {
-        let (piece, tail) = rest.split_at(rest.len().min(1 + rng.usize(..=usize::from(*longest))));
+    let chunks = std::iter::from_fn(|| {
+        let (chunk, tail) = rest.split_at(rest.len().min(1 + rng.usize(..=usize::from(*longest))));
         rest = tail;
-        (!piece.is_empty()).then_some(piece)
+        (!chunk.is_empty()).then_some(chunk)
     });
-    assert_eq!(requests(pieces), whole, "requests do not depend on how they are cut");
+    assert_eq!(parse_chunks(chunks), whole, "chunking does not affect parsing");
     if bytes.len() <= 64 {
-        assert_eq!(requests(bytes.chunks(1)), whole, "nor on whether they are typed");
+        assert_eq!(parse_chunks(bytes.chunks(1)), whole, "one byte at a time");
     }
 
     for request in &whole.0 {
         let arguments: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
-        let (again, error) = requests([&array(&arguments)[..]].into_iter());
-        assert_eq!((again.as_slice(), error), (&[request.clone()][..], None), "as programs would send it");
+        let (reparsed, error) = parse_chunks([&array(&arguments)[..]].into_iter());
+        assert_eq!((reparsed.as_slice(), error), (&[request.clone()][..], None), "re-encoded as an array");
         if let [name, rest @ ..] = &arguments[..] {
             translate(name, rest, &arguments);
         }
     }
     if let Some(error) = whole.1 {
-        one_line(&Reply::Error(format!("ERR Protocol error: {error}")));
+        assert_single_line(&Reply::Error(format!("ERR Protocol error: {error}")));
     }
 }
 
@@ -151,14 +150,14 @@ fn translate(name: &[u8], rest: &[&[u8]], arguments: &[&[u8]]) {
     match command::translate(&name, rest) {
         Ok((command, _)) => {
             let bytes = command.encoded().expect("arguments are bounded");
-            assert_eq!(Command::parse(&bytes), Ok(command), "the group understands what was asked");
+            assert_eq!(Command::parse(&bytes), Ok(command), "the command round-trips");
         }
-        Err(refusal) => one_line(&Reply::Error(refusal.text(&name, arguments))),
+        Err(refusal) => assert_single_line(&Reply::Error(refusal.text(&name, arguments))),
     }
 }
 
-/// An error ends with its line, so nobody's bytes may end it earlier.
-fn one_line(reply: &Reply) {
+/// Checks that client input cannot inject a line break into an error reply.
+fn assert_single_line(reply: &Reply) {
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         let mut output = Vec::new();
         wire::write_reply(reply, protocol, &mut output);

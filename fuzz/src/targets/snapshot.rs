@@ -1,7 +1,7 @@
-//! A snapshot of the service, from a disk or from another replica: [`Service::restore`].
+//! Fuzzes the snapshot decoder, [`Service::restore`].
 //!
-//! The first byte says what is made right before it is read, so that mutations get past it: bit 0 the checksum,
-//! bit 1 the digest of the pairs.
+//! The first byte selects what to recompute so that mutations pass validation: bit 0 the checksum, bit 1 the
+//! digest of the key-value pairs.
 
 use electrode::types::OpNumber;
 use paxos_demo::batch::BatchEntry;
@@ -17,22 +17,22 @@ pub(super) const TARGET: Target = Target {
     name: "snapshot",
     run,
     seeds,
-    words: &[b"elecsnap", b"\x02\x00\x00\x00", b"\xff\xff\xff\xff", b"\x00\x00\x00\x00\x01\x00\x00\x00"],
+    dictionary: &[b"elecsnap", b"\x02\x00\x00\x00", b"\xff\xff\xff\xff", b"\x00\x00\x00\x00\x01\x00\x00\x00"],
     bytes_max: 1024,
-    thousands: 1000,
+    kilo_executions: 1000,
 };
 
 const SESSIONS: usize = 4;
 const CHECKSUM: u8 = 1;
-const CONTENTS: u8 = 2;
-const MEASURED: u8 = 3;
-// Fields of the header.
+const DIGEST: u8 = 2;
+const LENGTH_PREFIXED: u8 = 3;
+// Header offsets.
 const FORMAT_AT: usize = 8;
 const VERSION_AT: usize = 12;
 const SUM_AT: usize = 16;
 const SUMMED_FROM: usize = 24;
 const CLOCK_AT: usize = 32;
-const CONTENTS_AT: usize = 48;
+const DIGEST_AT: usize = 48;
 const PAIRS_AT: usize = 56;
 const HEADER_BYTES: usize = 72;
 
@@ -49,21 +49,21 @@ fn seeds() -> Vec<Vec<u8>> {
     let part = BatchEntry { part: 0, parts: 3, ..BatchEntry::whole(9, 1, b"begin") };
     service.apply(OpNumber(99), 6, part);
     snapshots.push(service.snapshot(OpNumber(99)).encode());
-    let all = CHECKSUM | CONTENTS;
+    let all = CHECKSUM | DIGEST;
     [0, CHECKSUM, all]
         .iter()
         .flat_map(|flags| snapshots.iter().map(|bytes| [&[*flags], &bytes[..]].concat()))
         .collect()
 }
 
-/// Makes checksum and digest what they should be over bytes that may be anything.
+/// Recomputes the checksum and digest of arbitrary bytes.
 pub(super) fn reseal(flags: u8, bytes: &mut [u8]) {
     if bytes.len() < HEADER_BYTES {
         return;
     }
-    if flags & CONTENTS != 0 {
-        let contents = contents(bytes).to_le_bytes();
-        bytes[CONTENTS_AT..][..8].copy_from_slice(&contents);
+    if flags & DIGEST != 0 {
+        let pairs_digest = pairs_digest(bytes).to_le_bytes();
+        bytes[DIGEST_AT..][..8].copy_from_slice(&pairs_digest);
     }
     if flags & CHECKSUM != 0 {
         let sum = Chain::seeded(0x736e_6170_7368_6f74).bytes(&bytes[SUMMED_FROM..]).value().to_le_bytes();
@@ -71,14 +71,14 @@ pub(super) fn reseal(flags: u8, bytes: &mut [u8]) {
     }
 }
 
-/// The digest of as many pairs as are there.
-fn contents(bytes: &[u8]) -> u64 {
+/// Returns the digest of the pairs that can be parsed.
+fn pairs_digest(bytes: &[u8]) -> u64 {
     let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
     let mut store = KvStore::at(u64_at(CLOCK_AT));
-    // Where keys were watched, the number of pairs is the first of the image.
-    let is_measured = bytes[FORMAT_AT] == MEASURED && bytes.len() >= HEADER_BYTES + 8;
+    // In the length-prefixed format, which is used once keys have been watched, the image starts with the number of pairs.
+    let is_length_prefixed = bytes[FORMAT_AT] == LENGTH_PREFIXED && bytes.len() >= HEADER_BYTES + 8;
     let (pairs_at, from) =
-        if is_measured { (HEADER_BYTES, HEADER_BYTES + 8) } else { (PAIRS_AT, HEADER_BYTES) };
+        if is_length_prefixed { (HEADER_BYTES, HEADER_BYTES + 8) } else { (PAIRS_AT, HEADER_BYTES) };
     let mut rest = &bytes[from..];
     for _ in 0..u64_at(pairs_at) {
         let Some((lengths, tail)) = rest.split_first_chunk::<16>() else { break };
@@ -97,26 +97,22 @@ fn run(input: &[u8]) {
     let Some((&flags, bytes)) = input.split_first() else { return };
     let mut bytes = bytes.to_vec();
     reseal(flags, &mut bytes);
-    // A pair of a few bytes takes a node of a map and two of the order of deadlines.
+    // A pair of a few bytes needs one map node and two nodes in the expiry index.
     let restored = bounded(256 * bytes.len() + 65536, || Service::restore(&bytes, SESSIONS));
     let Ok((mut service, op)) = restored else { return };
-    // The other format may have an image of version 0, too, but only of other services.
-    if bytes[FORMAT_AT] & 7 != MEASURED || bytes[VERSION_AT] != 0 {
-        assert_eq!(service.snapshot(op).encode(), bytes, "there is one way to write a state");
+    // The store never writes a version 0 image in the length-prefixed format, so such input does not round-trip.
+    if bytes[FORMAT_AT] & 7 != LENGTH_PREFIXED || bytes[VERSION_AT] != 0 {
+        assert_eq!(service.snapshot(op).encode(), bytes, "the encoding is canonical");
     }
     assert!(service.client_sessions() <= SESSIONS);
 
-    let (mut twin, _) = Service::restore(&bytes, SESSIONS).expect("it was before");
+    let (mut twin, _) = Service::restore(&bytes, SESSIONS).expect("restored once already");
     assert_eq!(service.digest(), twin.digest());
     let clock_ms = service.clock_ms();
     for (step, command) in (1u64..).zip(&commands()) {
         let (op, entry) = (OpNumber(op.0.wrapping_add(step)), BatchEntry::whole(3, step, command));
         let result = service.apply(op, clock_ms, entry).map(<[u8]>::to_vec);
-        assert_eq!(
-            twin.apply(op, clock_ms, entry).map(<[u8]>::to_vec),
-            result,
-            "restored copies answer alike"
-        );
+        assert_eq!(twin.apply(op, clock_ms, entry).map(<[u8]>::to_vec), result, "restore is deterministic");
     }
     assert_eq!(service.digest(), twin.digest());
 }
@@ -125,16 +121,16 @@ fn run(input: &[u8]) {
 mod tests {
     use super::*;
 
-    /// If the layout changes, this says that the target no longer gets past the checksums.
+    /// Fails if a layout change stops mutations from passing the checksums.
     #[test]
-    fn what_is_right_is_resealed_as_it_was() {
+    fn reseal_reproduces_valid_checksums() {
         for seed in seeds() {
             let mut bytes = seed[1..].to_vec();
-            reseal(CHECKSUM | CONTENTS, &mut bytes);
+            reseal(CHECKSUM | DIGEST, &mut bytes);
             assert_eq!(bytes, seed[1..]);
             bytes[SUM_AT] ^= 1;
-            bytes[CONTENTS_AT] ^= 1;
-            reseal(CHECKSUM | CONTENTS, &mut bytes);
+            bytes[DIGEST_AT] ^= 1;
+            reseal(CHECKSUM | DIGEST, &mut bytes);
             assert_eq!(bytes, seed[1..]);
         }
     }

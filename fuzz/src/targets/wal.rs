@@ -1,8 +1,8 @@
-//! A data directory of durability `disk` with anything in its files: `storage::open_stepped`, in memory.
+//! Fuzzes the opening of a `disk` mode data directory, using `storage::open_stepped` on in-memory files.
 //!
-//! The input is a byte of flags and files: a byte that names the file, its length (u16) and its bytes. With flag
-//! 1 checksums and lengths are made right where they stand ([`seal`]), so that mutations get past them; without
-//! flag 2 the replica is not told that this may be its first start.
+//! The input is a flags byte followed by files. Each file has a byte that selects its name, a `u16` length
+//! and its contents. Flag 1 recomputes checksums and lengths ([`seal`]), so that mutations pass validation.
+//! Flag 2 allows bootstrapping.
 
 mod seal;
 
@@ -23,7 +23,7 @@ pub(super) const TARGET: Target = Target {
     name: "wal",
     run,
     seeds,
-    words: &[
+    dictionary: &[
         b"ElR1\x01",
         b"ElR1\x02",
         b"ElR1\x03",
@@ -36,14 +36,14 @@ pub(super) const TARGET: Target = Target {
         b"18446744073709551615",
     ],
     bytes_max: 4096,
-    thousands: 1000,
+    kilo_executions: 1000,
 };
 
 type Directory = BTreeMap<String, Vec<u8>>;
 
 const ID: ReplicaId = ReplicaId(2);
 const HASH: u64 = 0x0123_4567_89ab_cdef;
-/// Small, so that segments end often.
+/// Small, so that segments roll over often.
 const SEGMENT_BYTES_MAX: u64 = 600;
 /// Fills the preallocated end of a segment.
 const PADDING: u8 = 0xe7;
@@ -59,61 +59,63 @@ fn batch(first: u64, last: u64) -> LogEntry {
     LogEntry { view: View(first % 3), first: OpNumber(first), last: OpNumber(last), payload }
 }
 
-/// Directories as replicas leave them: fresh, with batches, with a snapshot, with installations.
+/// Returns valid directories: fresh, with batches, with a snapshot and with installed logs.
 fn seeds() -> Vec<Vec<u8>> {
     let (mut seeds, files) = (Vec::new(), SimFiles::new());
-    let mut keep = || {
+    let mut add_seeds = || {
         let directory = contents(&files);
-        [BOOTSTRAP, SEAL | BOOTSTRAP, SEAL].iter().for_each(|flags| seeds.push(write(*flags, &directory)));
+        [BOOTSTRAP, SEAL | BOOTSTRAP, SEAL]
+            .iter()
+            .for_each(|flags| seeds.push(encode_input(*flags, &directory)));
     };
     let (mut opened, stepper) = open(&files, true).expect("an empty directory");
-    keep();
+    add_seeds();
     for op in 1..=5 {
         opened.storage.append(&batch(op, op)).expect("in order");
         stepper.write();
     }
-    keep();
-    opened.storage.install(View(4), OpNumber(3), None, &[batch(4, 6), batch(7, 7)]).expect("kept");
-    keep();
+    add_seeds();
+    opened.storage.install(View(4), OpNumber(3), None, &[batch(4, 6), batch(7, 7)]).expect("installed");
+    add_seeds();
     opened.storage.snapshot(OpNumber(5), Bytes::from_static(b"state at 5")).expect("background");
-    while stepper.keep_house() || stepper.write() {}
-    keep();
+    while stepper.run_housekeeping() || stepper.write() {}
+    add_seeds();
     opened.storage.save_state(View(6), View(4)).expect("saved");
     let snapshot = Some((OpNumber(9), Bytes::from_static(b"state at 9")));
-    opened.storage.install(View(6), OpNumber(0), snapshot, &[batch(9, 11)]).expect("kept");
+    opened.storage.install(View(6), OpNumber(0), snapshot, &[batch(9, 11)]).expect("installed");
     opened.storage.append(&batch(12, 12)).expect("in order");
-    while stepper.keep_house() || stepper.write() {}
-    keep();
-    seeds.extend(ends(contents(&files)).map(|directory| write(SEAL | BOOTSTRAP, &directory)));
+    while stepper.run_housekeeping() || stepper.write() {}
+    add_seeds();
+    seeds.extend(edge_cases(contents(&files)).map(|directory| encode_input(SEAL | BOOTSTRAP, &directory)));
     seeds
 }
 
-/// What a directory may come to: its last bytes torn off, and then the highest incarnation.
-fn ends(directory: Directory) -> impl Iterator<Item = Directory> {
+/// Returns the directory with a torn tail, and the same with the highest possible incarnation.
+fn edge_cases(directory: Directory) -> impl Iterator<Item = Directory> {
     let mut torn = directory;
     let (_, segment) = torn.iter_mut().rfind(|(name, _)| name.starts_with("wal-")).expect("a segment");
     while segment.pop_if(|byte| *byte == PADDING).is_some() {}
     segment.truncate(segment.len() - 3);
-    let mut last_life = torn.clone();
-    let state = last_life.get_mut(STATE_FILE).expect("a state");
+    let mut max_incarnation = torn.clone();
+    let state = max_incarnation.get_mut(STATE_FILE).expect("a state");
     let text = String::from_utf8_lossy(state);
     let (front, back) = text.split_once("\"incarnation\": ").expect("a number");
     let back = back.trim_start_matches(|digit: char| digit.is_ascii_digit());
     *state = format!("{front}\"incarnation\": {}{back}", u32::MAX).into_bytes();
-    [torn, last_life].into_iter()
+    [torn, max_incarnation].into_iter()
 }
 
-/// Names by number; what is not a name of the storage's is not its business.
+/// Maps a byte to a file name. Storage must ignore the `note-N` files.
 fn name(number: u8) -> String {
-    let whole = |number: u8| match number {
+    let base_name = |number: u8| match number {
         0 => STATE_FILE.to_owned(),
         1 => "past.json".to_owned(),
         2..32 => format!("wal-{:012}", number - 1),
         _ => format!("snapshot-{:012}", number - 31),
     };
     match number {
-        0..64 => whole(number),
-        64..128 => format!("{}.new", whole(number - 64)),
+        0..64 => base_name(number),
+        64..128 => format!("{}.new", base_name(number - 64)),
         128 => "watermark".to_owned(),
         129 => "starts.json".to_owned(),
         130 => "history".to_owned(),
@@ -121,7 +123,7 @@ fn name(number: u8) -> String {
     }
 }
 
-fn read(input: &[u8]) -> Option<(u8, Directory)> {
+fn decode_input(input: &[u8]) -> Option<(u8, Directory)> {
     let (&flags, mut rest) = input.split_first()?;
     let mut directory = Directory::new();
     while let [number, low, high, tail @ ..] = rest {
@@ -133,10 +135,10 @@ fn read(input: &[u8]) -> Option<(u8, Directory)> {
     Some((flags, directory))
 }
 
-fn write(flags: u8, directory: &Directory) -> Vec<u8> {
+fn encode_input(flags: u8, directory: &Directory) -> Vec<u8> {
     let mut bytes = vec![flags];
     for (file, content) in directory {
-        let number = (0..=255).find(|number| name(*number) == *file).expect("a name that the input has");
+        let number = (0..=255).find(|number| name(*number) == *file).expect("a known file name");
         bytes.push(number);
         bytes.extend_from_slice(&u16::try_from(content.len()).expect("small files").to_le_bytes());
         bytes.extend_from_slice(content);
@@ -150,7 +152,7 @@ fn contents(files: &SimFiles) -> Directory {
 }
 
 fn run(input: &[u8]) {
-    let Some((flags, mut directory)) = read(input) else { return };
+    let Some((flags, mut directory)) = decode_input(input) else { return };
     if flags & SEAL != 0 {
         seal::directory(&mut directory);
     }
@@ -158,41 +160,42 @@ fn run(input: &[u8]) {
     directory.iter().for_each(|(name, bytes)| files.put(name, bytes.clone()));
     let bytes: usize = directory.values().map(Vec::len).sum();
 
-    // Each file is read, kept and in part written again; a record of 52 bytes is a batch in the log.
+    // Each file is read, retained and partly rewritten, and a 52-byte record becomes a log entry.
     let opened = bounded(64 * bytes + 256 * 1024, || open(&files, flags & BOOTSTRAP != 0));
     let (mut opened, stepper) = match opened {
         Ok(opened) => opened,
-        Err(_) => return assert_eq!(contents(&files), directory, "what is refused is left alone"),
+        Err(_) => return assert_eq!(contents(&files), directory, "a rejected directory is unchanged"),
     };
     check(&opened);
     let (snapshot, log, state) = (opened.snapshot.clone(), opened.log.clone(), opened.persisted.clone());
     let end = log.last().map(|batch| batch.last).or(snapshot.as_ref().map(|s| s.0)).unwrap_or(OpNumber(0));
 
-    // A log that was found goes on, and all of it is found again.
+    // A recovered log accepts appends and survives another restart.
     let next = batch(end.0.wrapping_add(1), end.0.wrapping_add(1));
     let appended = end.0 != u64::MAX && opened.storage.append(&next).is_ok();
     stepper.write();
     assert!(opened.storage.poll().is_ok(), "in memory nothing fails");
     drop((opened, stepper));
-    let (again, _) = open(&files, false).unwrap_or_else(|e| panic!("what was repaired is refused: {e}"));
-    check(&again);
-    assert!(again.warnings.is_empty(), "repaired once is repaired: {:?}", again.warnings);
-    assert_eq!(again.snapshot, snapshot);
+    let (reopened, _) =
+        open(&files, false).unwrap_or_else(|e| panic!("the repaired directory is rejected: {e}"));
+    check(&reopened);
+    assert!(reopened.warnings.is_empty(), "repair is idempotent: {:?}", reopened.warnings);
+    assert_eq!(reopened.snapshot, snapshot);
     let expected: Vec<LogEntry> = log.into_iter().chain(appended.then_some(next)).collect();
-    assert_eq!(again.log, expected);
-    assert_eq!((again.persisted.view, again.persisted.met), (state.view, state.met));
-    assert_eq!(again.persisted.last_normal_view, state.last_normal_view);
-    assert_ne!(again.persisted.incarnation, state.incarnation, "each life has a number of its own");
+    assert_eq!(reopened.log, expected);
+    assert_eq!((reopened.persisted.view, reopened.persisted.met), (state.view, state.met));
+    assert_eq!(reopened.persisted.last_normal_view, state.last_normal_view);
+    assert_ne!(reopened.persisted.incarnation, state.incarnation, "each start has a new incarnation");
 }
 
-/// What a replica relies on.
+/// Checks the invariants that the replica relies on.
 fn check(opened: &Opened) {
     let base = opened.snapshot.as_ref().map_or(OpNumber(0), |(op, _)| *op);
     let mut end = base;
     for (index, batch) in opened.log.iter().enumerate() {
-        // The first may begin before the end of what the snapshot covers.
+        // The first batch may overlap the snapshot.
         let follows = batch.first.0 == end.0 + 1 || index == 0 && batch.first <= end;
-        assert!(follows && end < batch.last, "ops {} to {} behind {end}", batch.first, batch.last);
+        assert!(follows && end < batch.last, "ops {} to {} after {end}", batch.first, batch.last);
         end = batch.last;
     }
     let state = &opened.persisted;
@@ -204,24 +207,23 @@ fn check(opened: &Opened) {
 mod tests {
     use super::*;
 
-    /// If a layout changes, this says that the target no longer gets past the checksums.
+    /// Fails if a layout change stops mutations from passing the checksums.
     #[test]
-    fn what_is_right_is_sealed_as_it_was() {
+    fn sealing_leaves_valid_files_unchanged() {
         let seeds = seeds();
         assert!(seeds.iter().all(|seed| seed.len() <= TARGET.bytes_max));
         for seed in seeds.into_iter().take(15) {
-            let (flags, directory) = read(&seed).unwrap();
-            assert_eq!(write(flags, &directory), seed);
+            let (flags, directory) = decode_input(&seed).unwrap();
+            assert_eq!(encode_input(flags, &directory), seed);
             let mut sealed = directory.clone();
             seal::directory(&mut sealed);
             assert_eq!(sealed, directory);
         }
     }
 
-    /// And that it does: one op is changed, and with the checksums made right it is the log's.
     #[test]
-    fn a_change_under_the_checksums_is_read() {
-        let (_, mut directory) = read(&seeds()[3]).unwrap();
+    fn sealed_mutation_is_accepted() {
+        let (_, mut directory) = decode_input(&seeds()[3]).unwrap();
         let segment = directory.get_mut(&name(2)).unwrap();
         let at = segment.windows(5).position(|bytes| bytes == b"ops 1").expect("the first batch");
         segment[at] = b'O';

@@ -1,4 +1,4 @@
-//! A datagram's header: [`electrode::wire::parse`], F1.
+//! Fuzzes the datagram header parser, [`electrode::wire::parse`] (F1).
 
 use electrode::abi::{self, Kind};
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
@@ -13,20 +13,20 @@ pub(super) const TARGET: Target = Target {
     name: "wire",
     run,
     seeds,
-    words: &[
+    dictionary: &[
         b"ELEC\x01",
         b"\x01\x00",
         b"\xff\xff\xff\xff\xff\xff\x00\x00",
         b"\x00\x00\x00\x00\x00\x00\x01\x00",
     ],
     bytes_max: 256,
-    thousands: 1000,
+    kilo_executions: 1000,
 };
 
 const BATCH: Batch =
     Batch { view: View(3), first: OpNumber(11), last: OpNumber(12), round_tag: 77, leader_epoch: Epoch(5) };
 
-/// A datagram of each kind.
+/// Returns a datagram of each kind.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let origin =
         Origin { group: 7, config_hash: 0x1122_3344_5566_7788, sender: Some(ReplicaId(0)), incarnation: 20 };
@@ -46,15 +46,15 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
 
 fn run(input: &[u8]) {
     let Ok((header, payload)) = bounded(0, || wire::parse(input)) else { return };
-    assert_eq!(header.as_bytes(), &input[..abi::HEADER_BYTES], "the header is the bytes that came");
-    assert!(input[abi::HEADER_BYTES..].starts_with(payload), "the payload is the bytes that came");
+    assert_eq!(header.as_bytes(), &input[..abi::HEADER_BYTES], "the header matches the input");
+    assert!(input[abi::HEADER_BYTES..].starts_with(payload), "the payload matches the input");
     assert_eq!(payload.len(), usize::from(header.payload_bytes.get()));
 
-    // One byte less is never this datagram, and one more only where a Prepare says that it is filled up (F12).
-    let (bytes, is_filled) = (abi::HEADER_BYTES + payload.len(), header.flags & abi::FLAG_FILLED != 0);
+    // A truncated datagram is rejected. Trailing bytes are accepted only in a Prepare that is flagged as padded (F12).
+    let (bytes, is_padded) = (abi::HEADER_BYTES + payload.len(), header.flags & abi::FLAG_PADDED != 0);
     assert!(wire::parse(&input[..bytes - 1]).is_err());
-    assert_eq!(wire::check(header, payload.len() + 1).is_ok(), is_filled);
-    assert!(if is_filled { header.kind() == Some(Kind::Prepare) } else { bytes == input.len() });
+    assert_eq!(wire::check(header, payload.len() + 1).is_ok(), is_padded);
+    assert!(if is_padded { header.kind() == Some(Kind::Prepare) } else { bytes == input.len() });
 
     let kind = header.kind().expect("a known kind was accepted");
     if kind == Kind::Message {
@@ -67,7 +67,7 @@ fn run(input: &[u8]) {
     if kind == Kind::Prepare {
         assert!(OpNumber(1) <= header.first() && header.first() <= header.last());
         let ack = wire::prepare_ok(header, ReplicaId(1), 21, header.last());
-        assert_eq!(wire::check(&ack, 0), Ok(Kind::PrepareOk), "what is accepted can be acknowledged");
+        assert_eq!(wire::check(&ack, 0), Ok(Kind::PrepareOk), "an accepted Prepare has a valid ack");
         assert_eq!(ack.batch(), header.batch(), "F9: an ack echoes its batch");
     } else {
         assert!(payload.is_empty());

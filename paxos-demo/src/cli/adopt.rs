@@ -1,4 +1,6 @@
-//! `adopt`: the last resort. What one survivor holds becomes the store of a new group, which the old one's replicas and clients do not hear.
+//! The `adopt` command: builds a new group from one surviving replica, as a last resort.
+//!
+//! The new group has a different group number, so it ignores the old group's replicas and clients.
 
 mod next_config;
 
@@ -11,14 +13,13 @@ use electrode_replica::node::config::{ClusterConfig, ConfigError};
 
 use self::next_config::NextConfig;
 use super::backup::{BackupArgs, BackupError, backup};
-use super::reach::{self, ReachError};
+use super::connect::{self, ReachError};
 use super::restore::{RestoreArgs, RestoreError, load, restore};
 use crate::store::client::Client;
 use crate::store::session::Group;
-use electrode_replica::node::status_client::{ANSWER_TIMEOUT, backup_donor};
+use electrode_replica::node::status_client::{RESPONSE_TIMEOUT, backup_donor};
 
-/// Between two looks for the new group.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Options of `adopt`.
 #[derive(Debug, Args)]
@@ -33,44 +34,44 @@ pub struct AdoptArgs {
     pub into: PathBuf,
 }
 
-/// Why nothing was adopted.
+/// An error of `adopt`.
 #[derive(Debug, thiserror::Error)]
 pub enum AdoptError {
-    /// Either configuration.
+    /// The old or the new configuration is unusable.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The network.
+    /// The group's network is unreachable.
     #[error(transparent)]
     Reach(#[from] ReachError),
-    /// The socket, or the clients' key.
+    /// The socket or the client key is unusable.
     #[error("cannot query the replicas: {0}")]
     Ask(#[from] io::Error),
-    /// Nothing needs to be lost.
+    /// The old group still has a quorum.
     #[error("the group is still available: `member replace` repairs it without data loss")]
     Serves,
-    /// Old and new would hear each other.
+    /// The old and the new group would accept each other's messages.
     #[error("{} has the same `group` as the old configuration: use a different number, or name a file that does not exist yet", .0.display())]
     SameGroup(PathBuf),
-    /// It may be all that is left.
+    /// The backup file exists, and may be the only copy of the data.
     #[error("{} already exists: name another file, or continue with `restore` if it is the survivor's backup", .0.display())]
     Exists(PathBuf),
-    /// The survivor's state.
+    /// Backing up the survivor failed.
     #[error(transparent)]
     Backup(#[from] BackupError),
-    /// The new group's.
+    /// Restoring into the new group failed.
     #[error(transparent)]
     Restore(#[from] RestoreError),
 }
 
-/// Returns once the new group holds all that the survivor had.
+/// Backs up the survivor, waits for the new group and restores the backup into it.
 pub(super) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
     let AdoptArgs { survivor, into } = args;
     let old = ClusterConfig::load(&survivor.config)?;
     if survivor.file.exists() {
         return Err(AdoptError::Exists(survivor.file.clone()));
     }
-    reach::enter(survivor.netns.as_deref(), &survivor.config, &old)?;
-    if serves(&reach::as_it_is(&old))? {
+    connect::enter_netns(survivor.netns.as_deref(), &survivor.config, &old)?;
+    if is_available(&connect::with_current_addresses(&old))? {
         return Err(AdoptError::Serves);
     }
     if into.exists() && ClusterConfig::load(into)?.group == old.group {
@@ -82,7 +83,7 @@ pub(super) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
     backup(survivor)?;
     let service = load(&survivor.file)?;
     if let Some(pending) = pending {
-        let members = next_config::members(&old, service.electorate(), service.places(), survivor.from);
+        let members = next_config::members(&old, service.voters(), service.addresses(), survivor.from);
         pending.write(&survivor.config, &old, &members.map_err(cannot_write)?).map_err(cannot_write)?;
     }
     drop(service);
@@ -99,8 +100,8 @@ pub(super) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
          {config}, empty directories and --bootstrap. This command waits for them; if it is interrupted, \
          finish with `paxos-demo restore --config {config} {file}`."
     );
-    while !serves(&new)? {
-        std::thread::sleep(PAUSE);
+    while !is_available(&new)? {
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(restore(&RestoreArgs {
         config: into.clone(),
@@ -110,7 +111,7 @@ pub(super) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
     })?)
 }
 
-fn serves(config: &ClusterConfig) -> io::Result<bool> {
+fn is_available(config: &ClusterConfig) -> io::Result<bool> {
     let group = Group::with_key_of(config).map_err(io::Error::other)?;
-    Ok(backup_donor(&Client::open(group)?.statuses(ANSWER_TIMEOUT)?, config.voters()).is_some())
+    Ok(backup_donor(&Client::open(group)?.statuses(RESPONSE_TIMEOUT)?, config.voters()).is_some())
 }

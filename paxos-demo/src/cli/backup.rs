@@ -1,4 +1,4 @@
-//! `backup`: a running group's store in a file.
+//! The `backup` command: saves a group's store to a file.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,12 +12,11 @@ use electrode_replica::node::key_file::KeyFileError;
 use electrode_replica::{Backup, BackupError as LibraryError, BackupInfo, BackupSource};
 
 use super::backup_file::Contents;
-use super::reach::{self, ReachError};
+use super::connect::{self, ReachError};
 use super::rescue::{RescueError, rescue};
 use crate::store::session::Group;
 
-/// Between two lines about how far it is.
-const TELL_EVERY: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Options of `backup`.
 #[derive(Debug, Args)]
@@ -42,44 +41,44 @@ pub struct BackupArgs {
     pub file: PathBuf,
 }
 
-/// Why there is no backup.
+/// An error of `backup`.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The configuration.
+    /// The configuration is unusable.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The clients' key.
+    /// The client key file is unusable.
     #[error("{0}{hint}", hint = super::hints::key_file(.0))]
     KeyFile(#[from] KeyFileError),
-    /// Its network.
+    /// The group's network is unreachable.
     #[error(transparent)]
     Reach(#[from] ReachError),
-    /// Nobody can say what the group has acknowledged.
+    /// No leader has a quorum.
     #[error(
         "no leader has a majority, so a backup could miss acknowledged writes. `client status` shows which \
          replicas are reachable; --from N backs up what replica N has applied"
     )]
     NoLeader,
-    /// There is nothing yet.
+    /// The group has no data.
     #[error("nothing was ever written to this group")]
     Empty,
-    /// A directory stands where the backup should go.
+    /// The output path is a directory.
     #[error("{} is a directory: specify a file name for the backup", .0.display())]
     Directory(PathBuf),
     /// The index is not in the configuration.
     #[error("--from {id}: {} lists replicas 0 to {}", config.display(), members - 1)]
     NoSuchReplica {
-        /// The index.
+        /// The requested index.
         id: usize,
-        /// The file.
+        /// The configuration file.
         config: PathBuf,
-        /// Replicas in it.
+        /// The number of replicas in the file.
         members: usize,
     },
-    /// It is silent.
+    /// The replica does not respond.
     #[error("replica {0} does not respond")]
     Silent(usize),
-    /// It has a log, and nobody to say how much of it counts.
+    /// The replica has a log but does not know its commit number.
     #[error(
         "replica {id} has restarted and does not know which of its {last_op} ops are committed: stop it, and \
          back up all of them from its disk with --data-dir DIR"
@@ -90,18 +89,18 @@ pub enum BackupError {
         /// Last op of its log.
         last_op: OpNumber,
     },
-    /// What is on disk cannot be taken.
+    /// The data directory cannot be read.
     #[error(transparent)]
     Rescue(#[from] RescueError),
-    /// The state did not arrive.
+    /// The state transfer failed.
     #[error(transparent)]
     Copy(#[from] CopyError),
-    /// The file system, or the socket.
+    /// A file or socket operation failed.
     #[error("cannot {what}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation.
         what: String,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -145,7 +144,7 @@ pub fn backup(args: &BackupArgs) -> Result<(), BackupError> {
     let source = match (&args.data_dir, args.from.map(|id| id as u8)) {
         (Some(dir), Some(id)) => rescue(&config, id, dir, args.kernel_logs.as_deref())?,
         (_, from) => {
-            reach::enter(args.netns.as_deref(), &args.config, &config)?;
+            connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
             // An unusable key file gets its own error and hint.
             Group::with_key_of(&config)?;
             match from {
@@ -182,10 +181,10 @@ pub fn backup(args: &BackupArgs) -> Result<(), BackupError> {
 }
 
 fn print_progress() -> impl FnMut(u64, u64) {
-    let mut told_at = Instant::now();
+    let mut reported_at = Instant::now();
     move |bytes, total_bytes| {
-        if told_at.elapsed() >= TELL_EVERY {
-            told_at = Instant::now();
+        if reported_at.elapsed() >= PROGRESS_INTERVAL {
+            reported_at = Instant::now();
             eprintln!("{} of {} MiB", bytes >> 20, total_bytes >> 20);
         }
     }

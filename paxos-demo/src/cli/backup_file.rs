@@ -1,4 +1,4 @@
-//! The file of a backup: which state machine it belongs to.
+//! Determines which state machine a backup file belongs to.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
@@ -9,7 +9,7 @@ use electrode_replica::core::snapshot::{Origin, Verifier};
 
 use crate::store::KvStore;
 
-/// What a backup holds.
+/// The kind of state in a backup.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(super) enum Contents {
     Store,
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_backup_may_not_replace_a_good_one() {
+    fn unreadable_backup_does_not_replace_good_one() {
         for command in
             [Command::Set { key: b"k", value: b"v" }, Command::Watch { keys: Strings::new(&[b"k"]) }]
         {
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn an_untagged_backup_of_an_application_is_not_the_stores() {
+    fn untagged_application_backup_is_detected() {
         let header = &backup_after(Command::Del { key: b"k" })[..72];
         // The first image would decode as an empty store.
         for (version, image) in [(0, &[0; 8]), (1, b"\x81\xa5total\x07"), (7, b"\x81\xa5total\x07")] {

@@ -1,4 +1,4 @@
-//! `check`: what this host can do with a cluster.toml. Nothing is started, and nothing is sent.
+//! The `check` command: validates a cluster.toml against this host, without starting or sending anything.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
@@ -14,12 +14,12 @@ use electrode::types::ReplicaId;
 use electrode_replica::node::key_file::{KeyFile, KeyFileError};
 use electrode_replica::{ConfigError, Group};
 
-use super::privileges::name_of;
-use super::proof::runs_replica;
+use super::privileges::user_name;
+use super::process::runs_replica;
 use crate::cli::network::{View, view};
 
-/// How long an IPv6 address may need until it can be used.
-const TENTATIVE: Duration = Duration::from_secs(3);
+/// How long to wait for IPv6 duplicate address detection (DAD).
+const DAD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Options of `check`.
 #[derive(Debug, Args)]
@@ -29,35 +29,35 @@ pub struct CheckArgs {
     pub config: PathBuf,
 }
 
-/// Why no replica could start here.
+/// The reason why no replica could start on this host.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
-    /// The configuration.
+    /// The configuration is unusable.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The interfaces of this host cannot be listed.
     #[error(transparent)]
     Interfaces(#[from] electrode::Error),
-    /// The keys.
+    /// The key file is unusable.
     #[error("{0}{hint}", hint = super::hints::key_file(.0))]
     KeyFile(#[from] KeyFileError),
-    /// This host is none of the members'.
+    /// No member's address is local.
     #[error(
         "no replica of this group can start here: none of its addresses is local. `ip address` lists this host's addresses"
     )]
     NoMember,
-    /// It is, in a network of its own.
+    /// The addresses exist only in the network namespaces of a local cluster.
     #[error(
         "no replica of this group can start here: its addresses exist only in the network of a `paxos-demo cluster`, which starts \
          its replicas itself"
     )]
     Lab,
-    /// Something is in the way.
+    /// No local member can use its address.
     #[error("no replica of this group can start here: {0}")]
     Obstacle(String),
 }
 
-/// Says what a replica would find here; an error if none could start.
+/// Prints the findings for each member. Fails if no replica could start on this host.
 pub(super) fn check(args: &CheckArgs) -> Result<(), CheckError> {
     let config = Group::load_partial(&args.config)?;
     let members = config.replicas.len();
@@ -69,22 +69,22 @@ pub(super) fn check(args: &CheckArgs) -> Result<(), CheckError> {
         config.durability
     );
     config.durability_warning().into_iter().for_each(|warning| println!("warning: {warning}"));
-    let bound = |id: usize| config.bind_address(id as u8).unwrap_or(config.replicas[id]);
+    let bind_address = |id: usize| config.bind_address(id as u8).unwrap_or(config.replicas[id]);
     let endpoint = |id: u8| {
         let mut endpoint = EndpointConfig::new(config.replicas.clone(), ReplicaId(id));
-        endpoint.members[usize::from(id)] = bound(id.into());
+        endpoint.members[usize::from(id)] = bind_address(id.into());
         endpoint
     };
-    let find = |id| match Interface::carrying(&endpoint(id)) {
+    let find = |id| match Interface::for_endpoint(&endpoint(id)) {
         Ok(interface) => Ok(Some(interface)),
         Err(electrode::Error::Interface { .. }) => Ok(None),
         Err(error) => Err(error),
     };
-    let here = (0..members as u8).map(find).collect::<Result<Vec<_>, _>>()?;
-    for (id, interface) in here.iter().enumerate() {
+    let interfaces = (0..members as u8).map(find).collect::<Result<Vec<_>, _>>()?;
+    for (id, interface) in interfaces.iter().enumerate() {
         let address = match config.listen_address(id as u8) {
-            Some(listen) => format!("{}, listening on {listen}", config.place(id)),
-            None => config.place(id),
+            Some(listen) => format!("{}, listening on {listen}", config.display_address(id)),
+            None => config.display_address(id),
         };
         match interface {
             Some(Interface { name, mtu, up, .. }) => {
@@ -94,59 +94,59 @@ pub(super) fn check(args: &CheckArgs) -> Result<(), CheckError> {
             None => println!("replica {id} {address}: not local"),
         }
     }
-    let own: Vec<(usize, &Interface)> =
-        here.iter().enumerate().filter_map(|(id, interface)| Some((id, interface.as_ref()?))).collect();
-    if let Some((_, interface)) = own.first() {
+    let local: Vec<(usize, &Interface)> =
+        interfaces.iter().enumerate().filter_map(|(id, interface)| Some((id, interface.as_ref()?))).collect();
+    if let Some((_, interface)) = local.first() {
         // Members behind NAT can have the same listen address on different hosts.
-        let direct = own.iter().filter(|(id, _)| config.listen_address(*id as u8).is_none());
-        println!("{}", backend(direct.count(), interface));
+        let direct = local.iter().filter(|(id, _)| config.listen_address(*id as u8).is_none());
+        println!("{}", describe_backend(direct.count(), interface));
     }
     if let Some(path) = &config.key_file {
         let file = KeyFile::load_for_member(path, config.client_key_file.is_some())?;
-        println!("{}", keys(path, &file));
+        println!("{}", describe_keys(path, &file));
         if let Some(clients) = &config.client_key_file {
             super::client_key::check(clients, &file);
         }
     }
 
-    if own.is_empty() {
+    if local.is_empty() {
         return Err(if view(&args.config, &config) == View::Open {
             CheckError::NoMember
         } else {
             CheckError::Lab
         });
     }
-    let (mut able, mut running, mut obstacles) = (Vec::new(), Vec::new(), Vec::new());
-    let is_elsewhere = here.iter().any(Option::is_none);
-    for (id, _) in own {
-        let address = bound(id);
-        let port = if is_elsewhere && address.ip().is_loopback() {
+    let (mut startable, mut running, mut problems) = (Vec::new(), Vec::new(), Vec::new());
+    let has_remote_members = interfaces.iter().any(Option::is_none);
+    for (id, _) in local {
+        let address = bind_address(id);
+        let port = if has_remote_members && address.ip().is_loopback() {
             Err(format!("{address} is reachable only from this host, but other members are remote"))
         } else {
             probe_port(address)
         };
         match port {
-            Ok(Port::Free) => able.push(id.to_string()),
+            Ok(Port::Free) => startable.push(id.to_string()),
             Ok(Port::Replica) => running.push(id.to_string()),
-            Err(obstacle) => obstacles.push(format!("replica {id}: {obstacle}")),
+            Err(problem) => problems.push(format!("replica {id}: {problem}")),
         }
     }
-    if able.is_empty() && running.is_empty() {
-        return Err(CheckError::Obstacle(obstacles.join("; ")));
+    if startable.is_empty() && running.is_empty() {
+        return Err(CheckError::Obstacle(problems.join("; ")));
     }
-    obstacles.iter().for_each(|obstacle| println!("{obstacle}"));
+    problems.iter().for_each(|problem| println!("{problem}"));
     if !running.is_empty() {
         println!("Already running, and can restart here: replica {}", running.join(", "));
     }
-    if !able.is_empty() {
-        println!("Can start here: replica {}", able.join(", "));
+    if !startable.is_empty() {
+        println!("Can start here: replica {}", startable.join(", "));
     }
     Ok(())
 }
 
-/// What `--backend auto` would take, and why.
-fn backend(members_here: usize, interface: &Interface) -> String {
-    if members_here > 1 {
+/// Describes which backend `--backend auto` would select, and why.
+fn describe_backend(local_members: usize, interface: &Interface) -> String {
+    if local_members > 1 {
         return "backend of `auto`: udp, because several members are on this host, and local traffic bypasses the hooks".into();
     }
     match probe().only(&interface.name) {
@@ -162,12 +162,12 @@ fn backend(members_here: usize, interface: &Interface) -> String {
     }
 }
 
-/// Who may read the key file, and what it holds.
-fn keys(path: &Path, ids: &KeyFile) -> String {
+/// Describes the keys in the key file and which users can read it.
+fn describe_keys(path: &Path, ids: &KeyFile) -> String {
     let metadata = std::fs::metadata(path).ok();
-    let owner = metadata.as_ref().map_or_else(|| "its owner".into(), |about| name_of(about.uid()));
-    if let Some(about) = metadata.filter(|about| about.mode() & 0o040 != 0) {
-        return format!("key file {}: {ids}; {owner} and group {} can read it", path.display(), about.gid());
+    let owner = metadata.as_ref().map_or_else(|| "its owner".into(), |stat| user_name(stat.uid()));
+    if let Some(stat) = metadata.filter(|stat| stat.mode() & 0o040 != 0) {
+        return format!("key file {}: {ids}; {owner} and group {} can read it", path.display(), stat.gid());
     }
     format!(
         "key file {}: {ids}; only {owner} can read it, so the replica must run as {owner}",
@@ -183,11 +183,11 @@ enum Port {
 }
 
 fn probe_port(address: SocketAddr) -> Result<Port, String> {
-    let since = Instant::now();
+    let started = Instant::now();
     let mut bound = UdpSocket::bind(address);
-    // As a replica does: the kernel looks for somebody else who has an IPv6 address before it gives it to anybody.
+    // An IPv6 address cannot be bound during duplicate address detection. Retry, as a replica does.
     while address.is_ipv6()
-        && since.elapsed() < TENTATIVE
+        && started.elapsed() < DAD_TIMEOUT
         && bound.as_ref().is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
     {
         std::thread::sleep(Duration::from_millis(50));

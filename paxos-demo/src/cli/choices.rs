@@ -1,4 +1,4 @@
-//! What several commands let the user choose: backend, hook, offloads.
+//! Options shared by several commands: backend, hook and offloads.
 
 use clap::{Args, ValueEnum};
 
@@ -21,7 +21,7 @@ pub enum BackendChoice {
 }
 
 impl BackendChoice {
-    /// The word on the command line and in reports.
+    /// Returns the name used on the command line and in reports.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Auto => "auto",
@@ -63,7 +63,7 @@ pub enum HookChoice {
 }
 
 impl HookChoice {
-    /// The word on the command line and in reports.
+    /// Returns the name used on the command line and in reports.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Auto => "auto",
@@ -93,7 +93,7 @@ pub enum TcChoice {
 }
 
 impl TcChoice {
-    /// The word on the command line.
+    /// Returns the name used on the command line.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Auto => "auto",

@@ -4,9 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::status::Moment;
+use super::status::WaitCondition;
 
-/// What scripts rely on.
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure (`status`: a voter does not respond, or `--wait` timed out), 2 usage \
  error, 3 `get` found no such key";
 
@@ -56,6 +55,6 @@ pub enum ClientRequestArgs {
         json: bool,
         /// First wait for this condition, for at most --timeout-ms [default: one minute].
         #[arg(long, value_enum, value_name = "MOMENT")]
-        wait: Option<Moment>,
+        wait: Option<WaitCondition>,
     },
 }

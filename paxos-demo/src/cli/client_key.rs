@@ -6,7 +6,7 @@ use electrode::auth::Key;
 use electrode_replica::node::config::ClusterConfig;
 use electrode_replica::node::key_file::{KeyFile, KeyIds};
 
-/// The keys in `client_key_file`, if it is set and readable.
+/// Loads `client_key_file`, if it is set and readable.
 pub(super) fn load(config: &ClusterConfig) -> Option<KeyFile> {
     KeyFile::load(config.client_key_file.as_ref()?).ok()
 }
@@ -43,7 +43,8 @@ pub(super) fn check(path: &Path, members: &KeyFile) {
     }
 }
 
-/// A suffix for a replica's key IDs that says which encrypt. A status has only IDs, so this covers only the keys in `clients`.
+/// Returns a suffix for a replica's key IDs that names the encrypting keys. A status has only IDs, so this
+/// covers only the keys in `clients`.
 pub(super) fn encryption(held: &KeyIds, clients: Option<&KeyFile>) -> String {
     let known = clients.into_iter().flat_map(|file| file.keys().slots()).flatten();
     let encrypting: Vec<u32> =

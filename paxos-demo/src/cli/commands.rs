@@ -1,4 +1,4 @@
-//! What each subcommand does: one call each, and the exit code.
+//! Runs subcommands and maps their results to exit codes.
 
 use std::error::Error;
 use std::io;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::cli::serve::{self, ServeError};
 use crate::cli::{ClientArgs, ClientRequestArgs, Command, EXIT_DONE, EXIT_FAILED, StopError};
-use crate::cli::{adopt, backup, check, get, log, member, reach, reload, restore, status, stop_replica};
+use crate::cli::{adopt, backup, check, connect, get, log, member, reload, restore, status, stop_replica};
 #[cfg(not(electrode_server))]
 use crate::lab::{self, cluster::supervise};
 use crate::store::client::{Client, ClientError};
@@ -16,7 +16,7 @@ use electrode_replica::node::config::{ClusterConfig, ConfigError};
 use electrode_replica::node::key_file::KeyFileError;
 use electrode_replica::{MembershipError, Reason, RecoveryError};
 
-/// Why a command failed: the text is for people.
+/// An error of any subcommand. The message is meant for users.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
     /// `replica`.
@@ -58,7 +58,7 @@ pub enum CommandError {
     #[error(transparent)]
     #[cfg(not(electrode_server))]
     Load(#[from] lab::load::LoadRunError),
-    /// The configuration.
+    /// The configuration is unusable.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// `key`.
@@ -68,27 +68,27 @@ pub enum CommandError {
     #[error(transparent)]
     #[cfg(not(electrode_server))]
     Simulate(#[from] crate::simulate::SimulateError),
-    /// The network of the group.
+    /// The group's network is unreachable.
     #[error(transparent)]
-    Reach(#[from] reach::ReachError),
-    /// A namespace.
+    Reach(#[from] connect::ReachError),
+    /// A network namespace operation failed.
     #[error(transparent)]
     Netns(#[from] electrode::fabric::FabricError),
-    /// Something of the process.
+    /// A system call failed.
     #[error("cannot {action}: {source}")]
     System {
-        /// What was tried.
+        /// The operation.
         action: &'static str,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-pub(super) fn system(action: &'static str) -> impl FnOnce(io::Error) -> CommandError {
+pub(super) fn system_error(action: &'static str) -> impl FnOnce(io::Error) -> CommandError {
     move |source| CommandError::System { action, source }
 }
 
-/// [`run`], and says why it failed.
+/// Like [`run`], but prints the error and returns its exit code.
 pub fn run_and_say(command: Command) -> u8 {
     let log = if let Command::Replica(args) = &command { Some(args.log) } else { None };
     let config = match &command {
@@ -113,7 +113,7 @@ pub(super) fn client_exit_code(result: Result<u8, Box<dyn Error>>, config: &Path
     code
 }
 
-/// Whether members that drop every request cause this error.
+/// Returns whether this error could result from members dropping every request.
 fn is_unanswered(error: &(dyn Error + 'static)) -> bool {
     matches!(
         error.downcast_ref(),
@@ -143,7 +143,7 @@ pub(super) fn exit_code(result: Result<u8, impl std::fmt::Display>, log: Option<
         Ok(code) => code,
         Err(error) => {
             match log {
-                Some(format) => log::end(format, &error),
+                Some(format) => log::fatal(format, &error),
                 None => eprintln!("error: {error}"),
             }
             EXIT_FAILED
@@ -151,11 +151,11 @@ pub(super) fn exit_code(result: Result<u8, impl std::fmt::Display>, log: Option<
     }
 }
 
-/// Runs a subcommand to its end and returns the exit code.
+/// Runs a subcommand to completion and returns the exit code.
 pub fn run(command: Command) -> Result<u8, CommandError> {
-    // `replica` and `client` end with the signal itself or handle it on their own.
+    // The other commands keep the default signal action or install their own handlers.
     #[cfg(not(electrode_server))]
-    let on_signals = || super::stop::Stop::on_signals().map_err(system("handle signals"));
+    let on_signals = || super::stop::Stop::on_signals().map_err(system_error("handle signals"));
     match command {
         Command::Replica(args) => serve::run_replica(&args)?,
         #[cfg(not(electrode_server))]
@@ -199,15 +199,15 @@ pub fn run(command: Command) -> Result<u8, CommandError> {
 
 fn client(args: &ClientArgs) -> Result<u8, CommandError> {
     let config = ClusterConfig::load(&args.config)?;
-    reach::enter(args.netns.as_deref(), &args.config, &config)?;
+    connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
     let timeout = args.timeout_ms.map(Duration::from_millis);
     let open = |config: &ClusterConfig| -> Result<Client, CommandError> {
         let group = timeout.into_iter().fold(Group::with_key_of(config)?, Group::with_timeout);
-        Client::open(group).map_err(system("open a socket"))
+        Client::open(group).map_err(system_error("open a socket"))
     };
     match &args.request {
         ClientRequestArgs::Get { key } => {
-            return get::print(open(&config)?.get(key.as_bytes())?).map_err(system("write the value"));
+            return get::print(open(&config)?.get(key.as_bytes())?).map_err(system_error("write the value"));
         }
         ClientRequestArgs::Put { key, value } => {
             open(&config)?.put(key.as_bytes(), value.as_bytes())?;
@@ -218,7 +218,7 @@ fn client(args: &ClientArgs) -> Result<u8, CommandError> {
             let mut known = config;
             let locate = || {
                 let members;
-                (known, members) = reach::with_members(&known);
+                (known, members) = connect::with_members(&known);
                 Ok((known.clone(), members, open(&known)?))
             };
             return status::status(locate, *json, *wait, timeout);

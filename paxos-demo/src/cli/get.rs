@@ -1,10 +1,10 @@
-//! `client get`: a value as it is.
+//! Output of `client get`.
 
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use super::{EXIT_DONE, EXIT_NO_KEY};
 
-/// Prints the bytes of a value and nothing else; on a terminal a new line follows them.
+/// Prints the raw bytes of a value, followed by a newline on a terminal.
 pub(super) fn print(value: Option<Vec<u8>>) -> io::Result<u8> {
     let mut out = io::stdout().lock();
     let (mut bytes, code) = match value {
@@ -15,7 +15,7 @@ pub(super) fn print(value: Option<Vec<u8>>) -> io::Result<u8> {
         bytes.push(b'\n');
     }
     match out.write_all(&bytes).and_then(|()| out.flush()) {
-        // Whoever read it has read enough.
+        // A reader may close the pipe early, as `head` does.
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error),
         _ => Ok(code),
     }

@@ -1,4 +1,4 @@
-//! `paxos-demo key`.
+//! The `key` command: creates and rotates a group's keys.
 
 use std::path::PathBuf;
 
@@ -55,14 +55,14 @@ pub(super) fn augment(command: clap::Command) -> clap::Command {
         .mut_subcommand("add", |add| add.args([&encrypt, &no_encrypt]))
 }
 
-/// The value of the flags that [`augment`] added.
+/// Returns the value of the flags that [`augment`] added.
 pub(super) fn encrypt_flag(matches: &ArgMatches) -> Option<bool> {
     let (_, step) = matches.subcommand()?;
     let is_set = |name| matches!(step.try_get_one(name), Ok(Some(true)));
     is_set("encrypt").then_some(true).or(is_set("no-encrypt").then_some(false))
 }
 
-/// Takes a key file one step further and says what comes next.
+/// Applies one rotation step to a key file and prints the next step.
 pub(super) fn run(args: &KeyArgs, encrypt: Option<bool>) -> Result<(), KeyFileError> {
     let (file, step, next) = match args {
         KeyArgs::New { file } if encrypt == Some(true) => (
@@ -81,7 +81,7 @@ pub(super) fn run(args: &KeyArgs, encrypt: Option<bool>) -> Result<(), KeyFileEr
         ),
         KeyArgs::Drop { file, id } => (file, Step::Drop(*id), "reload it on every member"),
         KeyArgs::Client { file, clients } => {
-            edit::give_clients(file, clients)?;
+            edit::write_client_keys(file, clients)?;
             let keys = KeyFile::load(clients)?;
             println!(
                 "{}: {keys}. Next: copy it to the clients and members, and set client_key_file",

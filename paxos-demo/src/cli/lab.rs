@@ -8,7 +8,9 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 
 pub use self::testbed::LinkArgs;
-use self::values::{client_count, group_count, log_slots, mtu, replica_count, seconds, surviving_count};
+use self::values::{
+    client_count, fault_tolerant_replica_count, group_count, log_slots, mtu, replica_count, seconds,
+};
 use super::choices::{BackendChoice, FastPathArgs, GroupArgs, HookChoice, Switch};
 use crate::lab::report::Batch;
 use crate::lab::workload::Skew;
@@ -147,8 +149,7 @@ pub struct BenchArgs {
     pub plot: Option<PathBuf>,
 }
 
-/// What it leaves behind, and how several are one.
-const MORE: &str = "The generator writes four keys per client, with the prefix `electrode-load:`, and checks every response. It removes these keys when it finishes, also after Ctrl-C. They remain if it is killed or the group stops responding.
+const LOAD_AFTER_HELP: &str = "The generator writes four keys per client, with the prefix `electrode-load:`, and checks every response. It removes these keys when it finishes, also after Ctrl-C. They remain if it is killed or the group stops responding.
 
 If one generator is not enough, start several at the same time, on any hosts, and merge their reports:
 
@@ -159,7 +160,7 @@ Exit codes: 0 success, 1 failure (a response was wrong or missing, or throughput
 
 /// Options of `load`.
 #[derive(Debug, Args)]
-#[command(after_help = MORE)]
+#[command(after_help = LOAD_AFTER_HELP)]
 pub struct LoadArgs {
     /// The group's cluster.toml.
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
@@ -241,7 +242,7 @@ pub struct DemoArgs {
 #[derive(Debug, Args)]
 pub struct FailoverArgs {
     /// Number of replicas; a failover needs at least three.
-    #[arg(long, default_value_t = 3, value_parser = surviving_count)]
+    #[arg(long, default_value_t = 3, value_parser = fault_tolerant_replica_count)]
     pub replicas: usize,
     #[command(flatten)]
     #[allow(missing_docs)]
@@ -270,7 +271,7 @@ pub struct FailoverArgs {
 #[derive(Debug, Args)]
 pub struct RejoinArgs {
     /// Number of replicas; at least three, so that a quorum remains.
-    #[arg(long, default_value_t = 3, value_parser = surviving_count)]
+    #[arg(long, default_value_t = 3, value_parser = fault_tolerant_replica_count)]
     pub replicas: usize,
     #[command(flatten)]
     #[allow(missing_docs)]
@@ -405,7 +406,7 @@ pub struct SoakArgs {
     pub json: Option<PathBuf>,
 }
 
-/// `simulate`.
+/// Options of `simulate`.
 #[derive(Clone, Debug, Args)]
 pub struct SimulateArgs {
     /// Number of seeds to run.

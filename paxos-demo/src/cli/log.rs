@@ -1,4 +1,4 @@
-//! How a replica's events are written.
+//! Log output of a replica. Lines are dropped if the reader is slow or gone, so logging never blocks.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -20,19 +20,20 @@ pub enum LogFormat {
     Json,
 }
 
-/// From now on this process writes its events down. Whoever reads them may be gone, or have stopped reading: nobody waits for him.
-pub(super) fn begin(format: LogFormat) {
+/// Installs the process's log subscriber.
+pub(super) fn init(format: LogFormat) {
     let [out, err] = [libc::STDOUT_FILENO, libc::STDERR_FILENO].map(|fd| move || Stream { fd, format });
     // The program reports the cause of a stop itself, with its own advice.
     let streams = err
         .with_max_level(Level::WARN)
         .or_else(out)
         .with_filter(|event| *event.level() <= *level() && event.name() != "stopped");
-    let lines = tracing_subscriber::fmt().with_writer(streams).with_target(false).log_internal_errors(false);
-    // Another one is there already where a test runs several replicas.
+    let subscriber =
+        tracing_subscriber::fmt().with_writer(streams).with_target(false).log_internal_errors(false);
+    // This fails harmlessly if a test runs several replicas in one process.
     let _ = match format {
-        LogFormat::Text => lines.with_ansi(false).try_init(),
-        LogFormat::Json => lines.json().flatten_event(true).try_init(),
+        LogFormat::Text => subscriber.with_ansi(false).try_init(),
+        LogFormat::Json => subscriber.json().flatten_event(true).try_init(),
     };
 }
 
@@ -41,17 +42,17 @@ fn level() -> MutexGuard<'static, Level> {
     LEVEL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// From now on lesser events are not written.
-pub(super) fn set_level(least: LogLevel) {
-    *level() = match least {
+/// Sets the minimum level that is logged.
+pub(super) fn set_level(minimum: LogLevel) {
+    *level() = match minimum {
         LogLevel::Error => Level::ERROR,
         LogLevel::Warn => Level::WARN,
         LogLevel::Info => Level::INFO,
     };
 }
 
-/// Says why the process ends, in the words of every other command. Nobody waits for a reader here either.
-pub(super) fn end(format: LogFormat, error: &impl Display) {
+/// Logs the error that ends the process, in the same form as other commands.
+pub(super) fn fatal(format: LogFormat, error: &impl Display) {
     match format {
         LogFormat::Text => {
             let _ =
@@ -61,25 +62,25 @@ pub(super) fn end(format: LogFormat, error: &impl Display) {
     }
 }
 
-/// Lines that found no room since the last one that did.
-static LOST: AtomicU64 = AtomicU64::new(0);
+/// Lines dropped since the last successful write.
+static DROPPED_LINES: AtomicU64 = AtomicU64::new(0);
 
-/// Standard output or error, as long as a line finds room there.
+/// Standard output or error, which drops lines instead of blocking.
 struct Stream {
     fd: libc::c_int,
     format: LogFormat,
 }
 
 impl Stream {
-    /// A pipe or terminal that says so takes a line without making anybody wait.
-    fn has_room(&self) -> bool {
+    /// Returns whether a line can be written without blocking.
+    fn is_writable(&self) -> bool {
         let mut stream = libc::pollfd { fd: self.fd, events: libc::POLLOUT, revents: 0 };
         // SAFETY: one initialised pollfd.
         unsafe { libc::poll(&raw mut stream, 1, 0) != 0 }
     }
 
-    fn put(&self, line: &[u8]) {
-        // What cannot be written has no reader.
+    fn write_line(&self, line: &[u8]) {
+        // A write error means that the reader is gone.
         let _ = match self.fd {
             libc::STDERR_FILENO => io::stderr().write_all(line),
             _ => io::stdout().write_all(line),
@@ -89,22 +90,22 @@ impl Stream {
 
 impl Write for Stream {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        if !self.has_room() {
-            LOST.fetch_add(1, Ordering::Relaxed);
+        if !self.is_writable() {
+            DROPPED_LINES.fetch_add(1, Ordering::Relaxed);
             return Ok(line.len());
         }
-        let lost = LOST.swap(0, Ordering::Relaxed);
-        if lost > 0 {
-            let told = format!("{lost} log lines were dropped because the reader was too slow");
-            self.put(
+        let dropped = DROPPED_LINES.swap(0, Ordering::Relaxed);
+        if dropped > 0 {
+            let warning = format!("{dropped} log lines were dropped because the reader was too slow");
+            self.write_line(
                 match self.format {
-                    LogFormat::Text => format!("{told}\n"),
-                    LogFormat::Json => format!("{{\"level\":\"WARN\",\"message\":\"{told}\"}}\n"),
+                    LogFormat::Text => format!("{warning}\n"),
+                    LogFormat::Json => format!("{{\"level\":\"WARN\",\"message\":\"{warning}\"}}\n"),
                 }
                 .as_bytes(),
             );
         }
-        self.put(line);
+        self.write_line(line);
         Ok(line.len())
     }
 

@@ -1,4 +1,4 @@
-//! `member`: who votes, where members are, and how that changes while the group serves.
+//! The `member` command: lists and changes the voters, learners and addresses of a running group.
 
 mod file;
 
@@ -12,9 +12,9 @@ use electrode_replica::client::membership::{Change, Member, Membership, Membersh
 use electrode_replica::core::status::RoleName;
 use electrode_replica::node::config::{ClusterConfig, ConfigError};
 
-use super::reach::{self, ReachError};
+use super::connect::{self, ReachError};
 use crate::store::client::Client;
-use electrode_replica::node::status_client::{ANSWER_TIMEOUT, leader, voters};
+use electrode_replica::node::status_client::{RESPONSE_TIMEOUT, leader, voters};
 
 /// Options of `member`.
 #[derive(Debug, Args)]
@@ -31,7 +31,7 @@ pub struct MemberArgs {
     /// Network namespace from which to connect to the group.
     #[arg(long, global = true, value_name = "PATH")]
     pub netns: Option<PathBuf>,
-    /// What to do.
+    /// The operation.
     #[command(subcommand)]
     pub request: MemberRequestArgs,
 }
@@ -47,7 +47,7 @@ pub enum MemberRequestArgs {
         #[arg(value_name = "N")]
         id: usize,
         /// Address of the new member, such as 10.0.0.4:7100. It is sent to all replicas and written to cluster.toml.
-        #[arg(value_parser = address)]
+        #[arg(value_parser = parse_address)]
         address: Option<SocketAddr>,
         /// Add it as a learner, which replicates the log but does not vote.
         #[arg(long = "learner", visible_alias = "no-vote", requires = "address")]
@@ -68,7 +68,7 @@ pub enum MemberRequestArgs {
         #[arg(value_name = "NEW")]
         new: usize,
         /// Address of NEW, if it is a new member.
-        #[arg(value_parser = address)]
+        #[arg(value_parser = parse_address)]
         address: Option<SocketAddr>,
     },
     /// Change the address of replica N. Stop the replica first.
@@ -77,7 +77,7 @@ pub enum MemberRequestArgs {
         #[arg(value_name = "N")]
         id: usize,
         /// New address, such as 10.0.0.9:7100. It is also written to cluster.toml.
-        #[arg(value_parser = address)]
+        #[arg(value_parser = parse_address)]
         address: SocketAddr,
     },
     /// Update cluster.toml with the members that were added or moved.
@@ -86,7 +86,7 @@ pub enum MemberRequestArgs {
 
 // `MemberRequestArgs` is exhaustive and released, so later subcommands are added here.
 #[derive(Debug, Subcommand)]
-pub(super) enum LaterRequest {
+pub(super) enum ExtraRequest {
     /// Remove replica N for good. It gets no more traffic, and its ID and address cannot be used again.
     Forget {
         /// Replica index.
@@ -97,8 +97,8 @@ pub(super) enum LaterRequest {
     Upgrade,
 }
 
-impl LaterRequest {
-    /// `matches` are those of `member`.
+impl ExtraRequest {
+    /// Runs the request. `matches` holds the options of `member`.
     pub(super) fn run(self, matches: &ArgMatches) -> Result<(), Box<dyn std::error::Error>> {
         let args = MemberArgs {
             config: matches.get_one::<PathBuf>("config").expect("it has a default").clone(),
@@ -115,14 +115,14 @@ impl LaterRequest {
                 {
                     return Err("this needs protocol version 3: run `paxos-demo member upgrade` first".into());
                 }
-                let id = operator.known(id)?;
+                let id = operator.check_id(id)?;
                 let change = operator.group.forget(id);
                 let change = change.map_err(|source| MemberError::Unchanged {
                     id,
                     what: "was not removed",
                     source,
                 })?;
-                operator.say(id, change, "is removed for good");
+                operator.print_change(id, change, "is removed for good");
                 operator.warn_of_few_voters(id)?;
             }
             Self::Upgrade => match operator.group.upgrade()? {
@@ -134,84 +134,86 @@ impl LaterRequest {
     }
 }
 
-fn address(written: &str) -> Result<SocketAddr, &'static str> {
-    written.parse().map_err(
+fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
+    text.parse().map_err(
         |_| "expected an address such as 10.0.0.4:7100 or [fd00::4]:7100. To use a host name, put it in every cluster.toml",
     )
 }
 
-/// Why `member` failed.
+/// An error of `member`.
 #[derive(Debug, thiserror::Error)]
 pub enum MemberError {
-    /// The configuration.
+    /// The configuration is unusable.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// Its network.
+    /// The group's network is unreachable.
     #[error(transparent)]
     Reach(#[from] ReachError),
-    /// The socket.
+    /// A socket operation failed.
     #[error("cannot reach the group: {0}")]
     Io(#[from] io::Error),
-    /// Nobody has that index.
+    /// No member has this index.
     #[error("there is no replica {id}: IDs are 0 to {}. Add a new one with `member add {members} ADDRESS`", members - 1)]
     NoSuchReplica {
-        /// The index.
+        /// The requested index.
         id: usize,
-        /// How many there are.
+        /// The number of members.
         members: usize,
     },
-    /// A newcomer has the index of one that is in use.
+    /// The index for a new member is already in use.
     #[error(
         "replica {id} is at {address}: add a new member as replica {members}, or change this address with `member move`"
     )]
     Taken {
-        /// The index.
+        /// The requested index.
         id: usize,
-        /// Where that one is.
+        /// The address of the existing member.
         address: SocketAddr,
-        /// How many there are.
+        /// The number of members.
         members: usize,
     },
-    /// Nothing would change.
+    /// The old and the new replica are the same.
     #[error("replica {0} cannot replace itself")]
     Same(usize),
-    /// Nobody says who votes.
+    /// No replica responds.
     #[error("no replica responds, so the current voters are unknown")]
     Silent,
-    /// It was not changed.
+    /// The membership change failed.
     #[error("replica {id} {what}: {source}{}", super::hints::membership(source))]
     Unchanged {
-        /// Who.
+        /// The member's index.
         id: usize,
-        /// What did not happen.
+        /// The outcome, such as "remains a voter".
         what: &'static str,
-        /// Why not.
+        /// The cause.
         source: MembershipError,
     },
-    /// The group knows more than the file.
+    /// The group has stored the change, but cluster.toml could not be updated.
     #[error("cannot write the addresses to {}: {source}. The group has stored them; retry with `member save`", path.display())]
     Save {
-        /// The file.
+        /// The configuration file.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// Does what is asked for, and returns once it is done.
+/// Runs the request and waits until the change is complete.
 pub(super) fn run(args: &MemberArgs) -> Result<(), MemberError> {
     let mut operator = Operator::connect(args)?;
     match args.request {
         MemberRequestArgs::List => operator.list(),
         MemberRequestArgs::Save => operator.save(),
         MemberRequestArgs::Add { id, address, no_vote } => operator.add(id, address, !no_vote).map(drop),
-        MemberRequestArgs::Remove { id } => operator.vote(operator.known(id)?, false).map(drop),
-        MemberRequestArgs::Move { id, address } => operator.place(operator.known(id)?, address).map(drop),
+        MemberRequestArgs::Remove { id } => operator.set_voter(operator.check_id(id)?, false).map(drop),
+        MemberRequestArgs::Move { id, address } => {
+            operator.set_address(operator.check_id(id)?, address).map(drop)
+        }
         MemberRequestArgs::Replace { old, new, .. } if old == new => Err(MemberError::Same(old)),
         MemberRequestArgs::Replace { old, new, address } => {
-            operator.known(old)?;
+            operator.check_id(old)?;
             match operator.add(new, address, true)? {
-                Change::Done => drop(operator.vote(old, false)?),
+                Change::Done => drop(operator.set_voter(old, false)?),
                 Change::Possible => println!("Replica {old} would then be removed from the voters."),
             }
             Ok(())
@@ -229,13 +231,13 @@ struct Operator<'a> {
 impl<'a> Operator<'a> {
     fn connect(args: &'a MemberArgs) -> Result<Self, MemberError> {
         let config = ClusterConfig::load(&args.config)?;
-        reach::enter(args.netns.as_deref(), &args.config, &config)?;
+        connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
         let mut group = Membership::connect(&config)?.timeout(Duration::from_secs(args.timeout_s));
         let members = group.list()?;
         // A change waits for minutes, so the hint cannot be left to its error.
         let mut unanswered = members.iter().all(|member| !member.answers).then(|| config.clone());
-        let group = group.dry_run(args.dry_run).progress(move |waits| {
-            eprintln!("{waits}");
+        let group = group.dry_run(args.dry_run).progress(move |progress| {
+            eprintln!("{progress}");
             if let Some(config) = unanswered.take() {
                 super::client_key::print_hint(&config);
             }
@@ -243,19 +245,19 @@ impl<'a> Operator<'a> {
         Ok(Self { args, config, group, members })
     }
 
-    fn known(&self, id: usize) -> Result<usize, MemberError> {
+    fn check_id(&self, id: usize) -> Result<usize, MemberError> {
         let members = self.members.len();
         (id < members).then_some(id).ok_or(MemberError::NoSuchReplica { id, members })
     }
 
-    fn add(&mut self, id: usize, to: Option<SocketAddr>, votes: bool) -> Result<Change, MemberError> {
-        let Some(to) = to else { return self.vote(self.known(id)?, true) };
-        let is_another = |member: &&Member| member.address != to && (member.votes || member.answers);
-        if let Some(&Member { address, .. }) = self.members.get(id).filter(is_another) {
+    fn add(&mut self, id: usize, to: Option<SocketAddr>, as_voter: bool) -> Result<Change, MemberError> {
+        let Some(to) = to else { return self.set_voter(self.check_id(id)?, true) };
+        let conflicts = |member: &&Member| member.address != to && (member.votes || member.answers);
+        if let Some(&Member { address, .. }) = self.members.get(id).filter(conflicts) {
             return Err(MemberError::Taken { id, address, members: self.members.len() });
         }
-        match self.place(id, to)? {
-            Change::Done if votes => self.vote(id, true),
+        match self.set_address(id, to)? {
+            Change::Done if as_voter => self.set_voter(id, true),
             Change::Done if self.members.get(id).is_some_and(|member| member.votes) => {
                 println!("Replica {id} remains a voter until you run `member remove {id}`.");
                 Ok(Change::Done)
@@ -264,12 +266,12 @@ impl<'a> Operator<'a> {
         }
     }
 
-    fn place(&mut self, id: usize, address: SocketAddr) -> Result<Change, MemberError> {
+    fn set_address(&mut self, id: usize, address: SocketAddr) -> Result<Change, MemberError> {
         let unchanged = |source| MemberError::Unchanged { id, what: "was not assigned that address", source };
         let change = self.group.move_to(id, address).map_err(unchanged)?;
-        self.say(id, change, &format!("is at {address}"));
+        self.print_change(id, change, &format!("is at {address}"));
         if !self.args.dry_run {
-            let how = match self.members.get(id) {
+            let start_hint = match self.members.get(id) {
                 Some(_) => {
                     "its data directory; if it has none, use --replace (--bootstrap only if no replica ever ran with this index)"
                 }
@@ -278,21 +280,21 @@ impl<'a> Operator<'a> {
             self.members = self.group.list()?;
             self.save()?;
             if !self.members.get(id).is_some_and(|member| member.answers) {
-                println!("Start replica {id} there, with a copy of that file and {how}.");
+                println!("Start replica {id} there, with a copy of that file and {start_hint}.");
             }
         }
         Ok(change)
     }
 
-    fn vote(&mut self, id: usize, votes: bool) -> Result<Change, MemberError> {
-        let (change, done, what) = match votes {
-            true => (self.group.add(id), "is a voter", "was not promoted to voter"),
+    fn set_voter(&mut self, id: usize, as_voter: bool) -> Result<Change, MemberError> {
+        let (change, done, what) = match as_voter {
+            true => (self.group.promote(id), "is a voter", "was not promoted to voter"),
             false if self.members[id].removed => (Ok(Change::Done), "is removed for good", ""),
-            false => (self.group.remove(id), "is a learner", "remains a voter"),
+            false => (self.group.demote(id), "is a learner", "remains a voter"),
         };
         let change = change.map_err(|source| MemberError::Unchanged { id, what, source })?;
-        self.say(id, change, done);
-        if !votes {
+        self.print_change(id, change, done);
+        if !as_voter {
             self.warn_of_few_voters(id)?;
         }
         Ok(change)
@@ -310,7 +312,7 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    fn say(&self, id: usize, change: Change, what: &str) {
+    fn print_change(&self, id: usize, change: Change, what: &str) {
         match change {
             Change::Possible => println!("Dry run: the change is possible. After it, replica {id} {what}."),
             Change::Done if self.args.dry_run => println!("Replica {id} {what} already."),
@@ -337,25 +339,28 @@ impl<'a> Operator<'a> {
 
     fn list(&self) -> Result<(), MemberError> {
         let (config, group) = (&self.config, self.group.group());
-        let statuses = Client::open(group.clone())?.statuses(ANSWER_TIMEOUT)?;
+        let statuses = Client::open(group.clone())?.statuses(RESPONSE_TIMEOUT)?;
         if statuses.iter().all(Option::is_none) {
             return Err(MemberError::Silent);
         }
         let (voters, leader) =
             (voters(&statuses, config.voters()), leader(&statuses).map(|leader| leader.id.index()));
         for (id, (status, address)) in statuses.iter().zip(group.members()).enumerate() {
-            let vote = if voters.contains(&id) { "voter" } else { "learner" };
+            let role = if voters.contains(&id) { "voter" } else { "learner" };
             let state = match status.as_ref().map(|status| status.replica.role) {
                 _ if leader == Some(id) => "leader",
                 None => "does not respond",
                 Some(RoleName::Follower | RoleName::Leader) => "follower",
                 Some(_) => "not ready",
             };
-            let place =
-                if config.replicas.get(id) == Some(address) { config.place(id) } else { address.to_string() };
+            let shown_address = if config.replicas.get(id) == Some(address) {
+                config.display_address(id)
+            } else {
+                address.to_string()
+            };
             match self.members.get(id).is_some_and(|member| member.removed) {
-                true => println!("replica {id} {place}: removed"),
-                false => println!("replica {id} {place}: {vote}, {state}"),
+                true => println!("replica {id} {shown_address}: removed"),
+                false => println!("replica {id} {shown_address}: {role}, {state}"),
             }
         }
         if group.members() != config.replicas {

@@ -1,4 +1,6 @@
-//! Where a group's addresses mean something: a file beside its cluster.toml, since a client cannot see it in them.
+//! The file network.json, which records the network namespaces of a local cluster.
+//!
+//! It lies next to cluster.toml, because the addresses alone do not show that they are valid only inside those namespaces.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,34 +11,34 @@ use serde::{Deserialize, Serialize};
 
 use electrode_replica::node::config::ClusterConfig;
 
-/// The file, in the cluster's directory. It outlives the cluster, as cluster.toml does.
+/// The file name, in the cluster's directory. Like cluster.toml, the file outlives the cluster.
 pub const NAME: &str = "network.json";
 
-/// The network of a group that `cluster` keeps up on virtual hosts.
+/// The network of a group that `cluster` runs on virtual hosts.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Network {
-    /// 1.
+    /// The format version, 1.
     pub schema: u32,
-    /// The members that live in it. A cluster.toml that names others is not meant.
+    /// The members' addresses. The file does not apply to a cluster.toml with other addresses.
     pub addresses: Vec<SocketAddr>,
-    /// Where its clients live.
+    /// The clients' namespace.
     pub client_netns: PathBuf,
-    /// The inodes of its namespaces, that of the clients last.
+    /// The inode numbers of all namespaces. The clients' namespace is last.
     pub namespaces: Vec<u64>,
 }
 
-/// What a process that has a cluster.toml sees of its addresses.
+/// Whether the addresses in a cluster.toml are reachable from the current namespace.
 #[derive(Debug, PartialEq, Eq)]
 pub enum View {
-    /// As far as can be told, they are what they say.
+    /// The addresses are not known to belong to another namespace.
     Open,
-    /// They are in a network that is elsewhere: that of the clients there.
+    /// The addresses are reachable only from this client namespace.
     Elsewhere(PathBuf),
-    /// They were in a network that is gone.
+    /// The addresses belonged to namespaces that no longer exist.
     Gone,
 }
 
-/// What this thread sees of the addresses in a cluster.toml.
+/// Returns whether the calling thread can reach the addresses in a cluster.toml.
 pub fn view(file: &Path, config: &ClusterConfig) -> View {
     let file = file.canonicalize().unwrap_or_else(|_| file.to_owned());
     let read = std::fs::read(file.with_file_name(NAME));
@@ -46,12 +48,12 @@ pub fn view(file: &Path, config: &ClusterConfig) -> View {
     if network.addresses != config.replicas {
         return View::Open;
     }
-    let is_there = match std::fs::metadata(&network.client_netns) {
+    let exists = match std::fs::metadata(&network.client_netns) {
         Ok(found) => Some(&found.ino()) == network.namespaces.last(),
-        // Somebody else's.
+        // The namespace exists but belongs to another user.
         Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
     };
-    if !is_there {
+    if !exists {
         return View::Gone;
     }
     let own = std::fs::metadata("/proc/thread-self/ns/net").map(|own| own.ino());

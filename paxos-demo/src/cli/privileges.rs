@@ -1,9 +1,9 @@
-//! Whose process a replica is, and with which capabilities: those that opening the endpoint needs, then none.
+//! Switches a replica's user and drops its capabilities.
 //!
-//! The user changes before anything is opened but the listener for Redis clients: what the replica will need later,
-//! its data directory above all, is then opened with the rights that it will have later, so that a wrong owner shows
-//! at start and not at the next file. From then on it is as a service manager would have started it, with ambient
-//! capabilities; after the endpoint is open there are none.
+//! The user changes before anything but the Redis listener is opened. The data directory is thus opened with
+//! the replica's final permissions, and a wrong owner is detected at startup. The process keeps only the
+//! capabilities needed to open the endpoint, as if a service manager had granted them, and drops them once it
+//! is open.
 
 use std::ffi::CString;
 use std::io;
@@ -14,26 +14,26 @@ use rustix::fs::{FileType, Mode, OFlags};
 use rustix::process::{getppid, parent_process_death_signal, set_parent_process_death_signal};
 use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 
-/// Why a replica cannot run as it should.
+/// An error while switching users or dropping capabilities.
 #[derive(Debug, thiserror::Error)]
 pub enum PrivilegeError {
     /// No such user.
     #[error("--user {name}: there is no such user")]
     NoSuchUser {
-        /// As given.
+        /// The requested user.
         name: String,
     },
-    /// Only root can become somebody else.
+    /// Only root can switch users.
     #[error(
         "--user {name}: only root can switch users; omit the option to run as {current}, or start as root"
     )]
     NotRoot {
-        /// As given.
+        /// The requested user.
         name: String,
-        /// Who this is now.
+        /// The current user.
         current: String,
     },
-    /// Somebody else's, or one that has other names.
+    /// The path belongs to another user or has several hard links.
     #[error("--user {name}: {} was not created by this process, or has been replaced: its owner is unchanged", path.display())]
     NotMade {
         /// The user.
@@ -41,36 +41,35 @@ pub enum PrivilegeError {
         /// The file or directory.
         path: PathBuf,
     },
-    /// The process that started this one died meanwhile, and would have taken it along.
+    /// The parent exited while the parent-death signal was unset.
     #[error("the parent process of this replica has exited")]
     ParentGone,
     /// A system call failed.
     #[error("--user {name}: {what}: {source}")]
     System {
-        /// As given.
+        /// The requested user.
         name: String,
-        /// The call.
+        /// The operation.
         what: &'static str,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The capabilities could not be given up.
+    /// The capabilities could not be dropped.
     #[error(transparent)]
     Capabilities(#[from] electrode::Error),
 }
 
-/// Name of the user that this process runs as.
+/// Returns the name of the effective user.
 pub fn current_user() -> String {
-    name_of(geteuid().as_raw())
+    user_name(geteuid().as_raw())
 }
 
-/// Name of a user.
-pub(super) fn name_of(id: u32) -> String {
+pub(super) fn user_name(id: u32) -> String {
     User::from_uid(id.into()).ok().flatten().map_or_else(|| format!("user {id}"), |user| user.name)
 }
 
-/// Becomes `user`, if one is given, and gives up every capability that opening an endpoint does not need. To be
-/// called before there are other threads.
+/// Switches to `user`, if given, and drops every capability that opening an endpoint does not need. Must be
+/// called before other threads start.
 pub fn prepare(user: Option<&str>) -> Result<(), PrivilegeError> {
     if let Some(name) = user {
         become_user(name)?;
@@ -78,11 +77,11 @@ pub fn prepare(user: Option<&str>) -> Result<(), PrivilegeError> {
     Ok(electrode::privileges::keep_needed()?)
 }
 
-/// Makes a file or directory that this process has just made that user's. Links are not followed, and what belongs to
-/// somebody else is left alone: where it lies others may be able to write, and root gives away what it made, not what they
-/// put in its place.
+/// Makes the user `name` the owner of a file or directory that this process has just created.
+///
+/// Refuses links and paths owned by other users, because another user may have replaced the path in the meantime.
 pub fn give_to(name: &str, path: &Path) -> Result<(), PrivilegeError> {
-    let user = find(name)?;
+    let user = find_user(name)?;
     let failed = |what| move |source| PrivilegeError::System { name: name.to_owned(), what, source };
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = rustix::fs::open(path, flags, Mode::empty())
@@ -96,7 +95,7 @@ pub fn give_to(name: &str, path: &Path) -> Result<(), PrivilegeError> {
         .map_err(failed("changing the owner of a path created for the user"))
 }
 
-fn find(name: &str) -> Result<User, PrivilegeError> {
+fn find_user(name: &str) -> Result<User, PrivilegeError> {
     let user = User::from_name(name).map_err(|e| PrivilegeError::System {
         name: name.to_owned(),
         what: "looking the user up",
@@ -107,31 +106,31 @@ fn find(name: &str) -> Result<User, PrivilegeError> {
 
 fn become_user(name: &str) -> Result<(), PrivilegeError> {
     let failed = |what| move |e: io::Error| PrivilegeError::System { name: name.to_owned(), what, source: e };
-    let user = find(name)?;
-    // Whoever is that user already may be more: real and saved user, groups and capabilities are looked at all the same.
+    let user = find_user(name)?;
+    // Continue even if the effective user matches: the real and saved IDs, groups and capabilities may still grant more.
     if geteuid() != user.uid && !geteuid().is_root() {
         return Err(PrivilegeError::NotRoot { name: name.to_owned(), current: current_user() });
     }
     let c_name = CString::new(user.name).map_err(|e| failed("invalid user name")(e.into()))?;
-    // The kernel forgets with the user who is to end with whom.
-    let dies_with_parent = parent_process_death_signal().map_err(|e| failed("prctl")(e.into()))?;
+    // Changing the user clears the parent-death signal.
+    let death_signal = parent_process_death_signal().map_err(|e| failed("prctl")(e.into()))?;
     let parent = getppid();
     rustix::thread::set_keep_capabilities(true).map_err(|e| failed("keeping capabilities")(e.into()))?;
     let mut sets = capabilities(None).map_err(|e| failed("capget")(e.into()))?;
-    // Permitted alone where the real user is root and the effective one is not.
+    // The effective set is empty if the real user is root and the effective user is not.
     sets.effective = sets.permitted;
     set_capabilities(None, sets).map_err(|e| failed("capset")(e.into()))?;
     if sets.permitted.contains(CapabilitySet::SETGID) {
         initgroups(&c_name, user.gid).map_err(|e| failed("setting the groups")(e.into()))?;
         setresgid(user.gid, user.gid, user.gid).map_err(|e| failed("setting the group")(e.into()))?;
     } else {
-        // An ordinary user has no say in its groups but this.
+        // Without CAP_SETGID, a process can only give up its real and saved group.
         let group = getegid();
         setresgid(group, group, group).map_err(|e| failed("setting the group")(e.into()))?;
     }
     setresuid(user.uid, user.uid, user.uid).map_err(|e| failed("setting the user")(e.into()))?;
-    if dies_with_parent.is_some() {
-        set_parent_process_death_signal(dies_with_parent).map_err(|e| failed("prctl")(e.into()))?;
+    if death_signal.is_some() {
+        set_parent_process_death_signal(death_signal).map_err(|e| failed("prctl")(e.into()))?;
         if getppid() != parent {
             return Err(PrivilegeError::ParentGone);
         }

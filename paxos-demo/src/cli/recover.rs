@@ -1,4 +1,4 @@
-//! `recover`: resumes a group from its best log, after a majority has lost log entries.
+//! The `recover` command: resumes a group from its best log, after a majority has lost log entries.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use electrode_replica::core::LogState;
 use electrode_replica::node::config::{ClusterConfig, ConfigError};
 use electrode_replica::{Membership, Recovery, RecoveryError};
 
-use super::reach::{self, ReachError};
+use super::connect::{self, ReachError};
 
 #[derive(Debug, Args)]
 pub(super) struct RecoverArgs {
@@ -57,7 +57,7 @@ fn hint(error: &RecoveryError) -> &'static str {
 
 pub(super) fn recover(args: &RecoverArgs) -> Result<(), RecoverError> {
     let config = ClusterConfig::load(&args.config)?;
-    reach::enter(args.netns.as_deref(), &args.config, &config)?;
+    connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
     let group = Membership::connect(&config).map_err(RecoveryError::Io)?;
     let mut group = group.timeout(Duration::from_secs(args.timeout_s)).dry_run(args.dry_run);
     match group.recover(args.without_missing)? {

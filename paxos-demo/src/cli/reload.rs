@@ -1,4 +1,4 @@
-//! `paxos-demo reload`: has the replicas of this machine read their files again, and tells what came of it.
+//! The `reload` command: makes the local replicas reload their files, and prints the results.
 
 use std::fs;
 use std::path::PathBuf;
@@ -7,21 +7,20 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use rustix::process::Signal;
 
-use super::commands::{CommandError, system};
-use super::proof::{Proven, runs_replica};
+use super::commands::{CommandError, system_error};
+use super::process::{ReplicaProcess, runs_replica};
 use super::serve::ServeError;
-use super::{EXIT_DONE, EXIT_FAILED, StopError, reach};
+use super::{EXIT_DONE, EXIT_FAILED, StopError, connect};
 use crate::store::client::Client;
 use crate::store::session::Group;
 use electrode_replica::node::process::{Node, Reloads};
-use electrode_replica::node::status_client::ANSWER_TIMEOUT;
+use electrode_replica::node::status_client::RESPONSE_TIMEOUT;
 
-/// A replica may have to look hosts up first.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Between two questions.
-const PAUSE: Duration = Duration::from_millis(20);
+/// Allows time for host name resolution.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-const FIXED: &str = "the file changes a setting that is fixed while the group runs. Revert changes to `group`, `durability`, \
+const FIXED_SETTING_HINT: &str = "the file changes a setting that is fixed while the group runs. Revert changes to `group`, `durability`, \
  `log_slots`, `payload_bytes_max`, the presence of `key_file`, and the voters; use `paxos-demo member` to \
  change voters";
 
@@ -39,89 +38,97 @@ pub struct ReloadArgs {
     pub netns: Option<PathBuf>,
 }
 
-/// Why a replica was not asked to read its files, or did not say that it has.
+/// An error of `reload`.
 #[derive(Debug, thiserror::Error)]
 pub enum ReloadError {
-    /// There is nobody to ask.
-    #[error("{0} on this machine responds. Run this command on a replica's host. If one runs here, {FIXED}")]
+    /// No local replica responds.
+    #[error(
+        "{0} on this machine responds. Run this command on a replica's host. If one runs here, {FIXED_SETTING_HINT}"
+    )]
     Nobody(String),
-    /// It would be left with other settings than its neighbours.
-    #[error("replica {0} runs here but does not respond: either it hangs, or {FIXED}")]
+    /// A local replica does not respond, and would keep its old settings.
+    #[error("replica {0} runs here but does not respond: either it hangs, or {FIXED_SETTING_HINT}")]
     Silent(usize),
-    /// It would read something else than what was checked.
+    /// The replica's configuration file differs from the one that was validated.
     #[error("replica {0} reads {file}, which has different contents: edit that file", file = .1.display())]
     OtherFile(usize, PathBuf),
-    /// SIGHUP would end it.
+    /// The replica's release would exit on SIGHUP.
     #[error("replica {0} runs a release that does not report reload support: restart it instead")]
     Unable(usize),
-    /// It was asked.
-    #[error("replica {0} did not reload within {s} s: see its log", s = PATIENCE.as_secs())]
+    /// The replica was signalled but did not confirm the reload.
+    #[error("replica {0} did not reload within {s} s: see its log", s = RELOAD_TIMEOUT.as_secs())]
     Late(usize),
 }
 
-/// Returns the exit code once each has said what it did.
+/// Signals each local replica, waits for its result and returns the exit code.
 pub(super) fn reload(args: &ReloadArgs) -> Result<u8, CommandError> {
     let config = electrode_replica::Group::load_partial(&args.config)?;
-    reach::enter(args.netns.as_deref(), &args.config, &config)?;
-    let config = reach::with_listen_addresses(reach::as_it_is(&config), &config);
+    connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
+    let config = connect::with_listen_addresses(connect::with_current_addresses(&config), &config);
     let members = config.replicas.len();
     if let Some(id) = args.id.filter(|id| usize::from(*id) >= members) {
         return Err(ServeError::NoSuchReplica { id, config: args.config.clone(), members }.into());
     }
-    let mut client = Client::open(Group::with_key_of(&config)?).map_err(system("open a socket"))?;
-    let statuses = client.statuses(ANSWER_TIMEOUT).map_err(system("query the status"))?;
+    let mut client = Client::open(Group::with_key_of(&config)?).map_err(system_error("open a socket"))?;
+    let statuses = client.statuses(RESPONSE_TIMEOUT).map_err(system_error("query the status"))?;
 
-    // All are checked before any is asked.
-    let (mut here, mut others) = (Vec::new(), Vec::new());
+    // Check all replicas before signalling any.
+    let (mut local, mut skipped) = (Vec::new(), Vec::new());
     for id in (0..members).filter(|id| args.id.is_none_or(|only| usize::from(only) == *id)) {
-        match statuses[id].as_ref().map(|status| (Proven::find(&config, id, &status.node), &status.node)) {
+        match statuses[id]
+            .as_ref()
+            .map(|status| (ReplicaProcess::find(&config, id, &status.node), &status.node))
+        {
             None if runs_replica(config.replicas[id]) => return Err(ReloadError::Silent(id).into()),
-            None | Some((Err(StopError::Elsewhere { .. }), _)) => others.push(id.to_string()),
+            None | Some((Err(StopError::Elsewhere { .. }), _)) => skipped.push(id.to_string()),
             Some((process, node)) => {
                 let count = node.reloads.as_ref().ok_or(ReloadError::Unable(id))?.count;
                 let process = process?;
                 let (name, path) =
-                    process.config().map_err(system("find the replica's configuration file"))?;
+                    process.config_paths().map_err(system_error("find the replica's configuration file"))?;
                 if fs::read(path).is_ok_and(|own| fs::read(&args.config).is_ok_and(|checked| checked != own))
                 {
                     return Err(ReloadError::OtherFile(id, name).into());
                 }
-                here.push((id, process, count));
+                local.push((id, process, count));
             }
         }
     }
-    if here.is_empty() {
-        let who = args.id.map_or_else(|| "no replica".into(), |id| format!("no replica {id}"));
-        return Err(ReloadError::Nobody(who).into());
+    if local.is_empty() {
+        let subject = args.id.map_or_else(|| "no replica".into(), |id| format!("no replica {id}"));
+        return Err(ReloadError::Nobody(subject).into());
     }
     let mut code = EXIT_DONE;
-    for (id, process, count) in here {
-        process.signal(Signal::HUP).map_err(system("signal the replica"))?;
-        let Reloads { refused, said, .. } = await_reload(&mut client, id, count)?;
-        let said = if said.is_empty() { "see its log for details" } else { &said };
+    for (id, process, count) in local {
+        process.signal(Signal::HUP).map_err(system_error("signal the replica"))?;
+        let Reloads { refused, said: message, .. } = await_reload(&mut client, id, count)?;
+        let message = if message.is_empty() { "see its log for details" } else { &message };
         if refused {
-            eprintln!("error: replica {id} rejected a file: {said}");
+            eprintln!("error: replica {id} rejected a file: {message}");
             code = EXIT_FAILED;
         } else {
-            println!("Replica {id}: {said}");
+            println!("Replica {id}: {message}");
         }
     }
-    if !others.is_empty() {
+    if !skipped.is_empty() {
         println!(
             "Not reloaded (remote or unreachable): {}. Every running replica needs the same file.",
-            others.join(", ")
+            skipped.join(", ")
         );
     }
     Ok(code)
 }
 
-fn await_reload(client: &mut Client, id: usize, before: u32) -> Result<Reloads, CommandError> {
-    let deadline = Instant::now() + PATIENCE;
+fn await_reload(client: &mut Client, id: usize, previous_count: u32) -> Result<Reloads, CommandError> {
+    let deadline = Instant::now() + RELOAD_TIMEOUT;
     while Instant::now() < deadline {
-        let status = client.statuses(10 * PAUSE).map_err(system("query the status"))?.swap_remove(id);
+        let status =
+            client.statuses(10 * POLL_INTERVAL).map_err(system_error("query the status"))?.swap_remove(id);
         match status.map(|status| status.node) {
-            Some(Node { reloads: Some(reloads), .. }) if reloads.count != before => return Ok(reloads),
-            _ => std::thread::sleep(PAUSE),
+            Some(Node { reloads: Some(reloads), .. }) if reloads.count != previous_count => {
+                return Ok(reloads);
+            }
+            _ => std::thread::sleep(POLL_INTERVAL),
         }
     }
     Err(ReloadError::Late(id).into())

@@ -1,4 +1,4 @@
-//! `backup --from N --data-dir DIR`: what a replica that does not run has on its disk.
+//! `backup --from N --data-dir DIR`: backs up the data directory of a stopped replica.
 
 use std::path::{Path, PathBuf};
 
@@ -10,24 +10,24 @@ use electrode_replica::{BackupError as LibraryError, BackupSource, Group, Storag
 use super::backup::{BackupError, translate};
 use crate::store::KvStore;
 
-/// Why nothing could be rescued.
+/// An error while backing up a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum RescueError {
-    /// Nothing there to open.
+    /// The path is not a data directory.
     #[error("{} is not a data directory: it has no file {}", .0.display(), STATE_FILE)]
     NoDirectory(PathBuf),
-    /// The directory.
+    /// The storage cannot be opened.
     #[error("{0}{hint}", hint = super::hints::storage(.0))]
     Storage(#[from] StorageError),
-    /// Its snapshot.
+    /// The snapshot cannot be decoded.
     #[error(
         "the snapshot in the data directory cannot be used, and may belong to a state machine other than the store: {0}"
     )]
     Snapshot(#[from] SnapshotError),
-    /// A batch that no replica would have logged.
+    /// The log contains a malformed batch.
     #[error("op {0} of the log cannot be read")]
     Batch(OpNumber),
-    /// Nothing in it.
+    /// The log is empty.
     #[error("the data directory holds no op")]
     Empty,
     /// The backup cannot be written.

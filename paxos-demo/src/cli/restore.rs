@@ -1,4 +1,4 @@
-//! `restore`: writes a backup into a running group, of whatever members and durability.
+//! The `restore` command: writes a backup into a running group, which may have different members and durability.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,7 +12,7 @@ use electrode_replica::node::config::ConfigError;
 use electrode_replica::{Call, RawClient, Reason, WriteError};
 
 use super::backup_file::Contents;
-use super::reach::{self, ReachError};
+use super::connect::{self, ReachError};
 use crate::store::databases::database_of;
 use crate::store::{
     Command, CommandError, Expiry, KvStore, Outcome, Pair, SHORT_COMMANDS_MAX, SetOptions, Strings,
@@ -20,13 +20,11 @@ use crate::store::{
 
 /// Client sessions that a backup may hold; they are not restored.
 const SESSIONS_MAX: usize = 1 << 24;
-/// Bytes of pairs that travel together.
-const TOGETHER_BYTES: usize = 32 << 10;
-/// Requests under way at a time.
-const AHEAD: usize = 16;
-/// Between two lines about how far it is.
-const TELL_EVERY: Duration = Duration::from_secs(2);
-/// Between two attempts to write a key outside database 0.
+/// Bytes of keys and values per request.
+const BATCH_BYTES: usize = 32 << 10;
+const IN_FLIGHT_MAX: usize = 16;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// Delay between attempts to write a key outside database 0.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Options of `restore`.
@@ -46,64 +44,64 @@ pub struct RestoreArgs {
     pub file: PathBuf,
 }
 
-/// Why a backup was not restored.
+/// An error of `restore`.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The configuration.
+    /// The configuration is unusable.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// Its network.
+    /// The group's network is unreachable.
     #[error(transparent)]
     Reach(#[from] ReachError),
-    /// The file system, or the socket.
+    /// A file or socket operation failed.
     #[error("cannot {what}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation.
         what: String,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// It is no backup of a store, or damaged.
+    /// The file is damaged or is not a backup of the store.
     #[error("{file} cannot be restored: {source}. Use a file created by `paxos-demo backup`")]
     NoBackup {
         /// The file.
         file: String,
-        /// Why.
+        /// The cause.
         source: SnapshotError,
     },
-    /// There is something already.
+    /// The group already has keys.
     #[error("the group has {0} keys; restore into a new group, or add the backup's keys with --merge")]
     NotEmpty(i64),
-    /// The group cannot be asked.
+    /// A query to the group failed.
     #[error(transparent)]
     NotAsked(#[from] Reason),
-    /// A write failed. To write all again does no harm.
+    /// A write failed. Repeating the restore is safe.
     #[error("{written} of {keys} keys were written before this error: {source}. Retry with --merge")]
     Write {
-        /// Those that are there.
+        /// The number of keys written.
         written: usize,
-        /// All.
+        /// The total number of keys.
         keys: usize,
-        /// Why.
+        /// The cause.
         source: WriteError,
     },
-    /// The store refused a pair.
+    /// The store refused a key.
     #[error("{written} of {keys} keys were written, then the store refused one: {outcome}")]
     Refused {
-        /// Those that are there.
+        /// The number of keys written.
         written: usize,
-        /// All.
+        /// The total number of keys.
         keys: usize,
-        /// Its answer.
+        /// The store's response.
         outcome: String,
     },
-    /// An answer that makes no sense.
+    /// A command or response is malformed.
     #[error(transparent)]
     Answer(#[from] CommandError),
 }
 
-/// Pairs on their way, and how many.
-type Sent = (usize, Call<Vec<u8>, WriteError>);
+/// A request in flight, with the number of keys in it.
+type PendingWrite = (usize, Call<Vec<u8>, WriteError>);
 
 fn io_error(what: String) -> impl FnOnce(io::Error) -> RestoreError {
     |source| RestoreError::Io { what, source }
@@ -133,34 +131,35 @@ pub(super) fn load(file: &Path) -> Result<Service<KvStore>, RestoreError> {
 pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     let group = electrode_replica::Group::load_partial(&args.config)?;
     let service = load(&args.file)?;
-    reach::enter(args.netns.as_deref(), &args.config, &group)?;
+    connect::enter_netns(args.netns.as_deref(), &args.config, &group)?;
     let client = RawClient::connect(&group).map_err(io_error("open a socket".into()))?;
-    let keys = keys_of(&client)?;
+    let keys = count_keys(&client)?;
     if keys > 0 && !args.merge {
         return Err(RestoreError::NotEmpty(keys));
     }
 
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
     let store = service.machine();
-    let lives = |pair: &Pair| pair.deadline_ms.is_none_or(|at| at > now_ms);
-    let keys = store.iter().filter(|(_, pair)| lives(pair)).count();
-    if let Some((key, pair)) = store.iter().find(|(key, pair)| database_of(key).0 != 0 && lives(pair)) {
+    let is_live = |pair: &Pair| pair.deadline_ms.is_none_or(|at| at > now_ms);
+    let keys = store.iter().filter(|(_, pair)| is_live(pair)).count();
+    if let Some((key, pair)) = store.iter().find(|(key, pair)| database_of(key).0 != 0 && is_live(pair)) {
         enable_databases(&client, &set_command(key, pair)?, keys, group.timeouts.request_timeout())?;
     }
-    let mut writer = Writer { client, keys, written: 0, sent: VecDeque::new(), told_at: Instant::now() };
-    let (mut together, mut bytes) = (Vec::new(), 0);
-    for (key, pair) in store.iter().filter(|(_, pair)| lives(pair)) {
+    let mut writer =
+        Writer { client, keys, written: 0, in_flight: VecDeque::new(), reported_at: Instant::now() };
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    for (key, pair) in store.iter().filter(|(_, pair)| is_live(pair)) {
         let length = key.len() + pair.value.len();
-        if together.len() == SHORT_COMMANDS_MAX || (bytes > 0 && bytes + length > TOGETHER_BYTES) {
-            writer.write(&std::mem::take(&mut together))?;
+        if batch.len() == SHORT_COMMANDS_MAX || (bytes > 0 && bytes + length > BATCH_BYTES) {
+            writer.write(&std::mem::take(&mut batch))?;
             bytes = 0;
         }
         bytes += length;
-        together.push(set_command(key, pair)?);
+        batch.push(set_command(key, pair)?);
     }
-    writer.write(&together)?;
-    while !writer.sent.is_empty() {
-        writer.take_answer()?;
+    writer.write(&batch)?;
+    while !writer.in_flight.is_empty() {
+        writer.await_response()?;
     }
     println!("{keys} keys were written, {} had expired", store.iter().count() - keys);
     Ok(())
@@ -180,8 +179,8 @@ fn enable_databases(
     keys: usize,
     timeout: Duration,
 ) -> Result<(), RestoreError> {
-    let since = Instant::now();
-    while since.elapsed() < timeout {
+    let started = Instant::now();
+    while started.elapsed() < timeout {
         match client.write(set.to_vec()).wait() {
             Err(WriteError::NotApplied(Reason::Refused)) => std::thread::sleep(RETRY_PAUSE),
             Err(source) => return Err(RestoreError::Write { written: 0, keys, source }),
@@ -194,14 +193,14 @@ fn enable_databases(
     ))
 }
 
-/// Keys of the group, in all its databases.
-fn keys_of(client: &RawClient) -> Result<i64, RestoreError> {
-    // A leader of the first release knows one database, and refuses to tell of several.
-    let answer = match client.read(Command::DbSizes.encoded()?).wait() {
-        Ok(answer) => answer,
+/// Returns the number of keys in all databases.
+fn count_keys(client: &RawClient) -> Result<i64, RestoreError> {
+    // A leader of version 0.1.0 has one database and refuses `DbSizes`.
+    let response = match client.read(Command::DbSizes.encoded()?).wait() {
+        Ok(response) => response,
         Err(_) => client.read(Command::DbSize.encoded()?).wait()?,
     };
-    match Outcome::parse(&answer) {
+    match Outcome::parse(&response) {
         Ok(Outcome::Integer(keys)) => Ok(keys),
         Ok(Outcome::Values(sizes)) => {
             let keys = sizes.iter().flatten().filter_map(|size| size.first_chunk());
@@ -215,36 +214,36 @@ struct Writer {
     client: RawClient,
     keys: usize,
     written: usize,
-    sent: VecDeque<Sent>,
-    told_at: Instant,
+    in_flight: VecDeque<PendingWrite>,
+    reported_at: Instant,
 }
 
 impl Writer {
-    fn write(&mut self, together: &[Vec<u8>]) -> Result<(), RestoreError> {
+    fn write(&mut self, batch: &[Vec<u8>]) -> Result<(), RestoreError> {
         let mut command = Vec::new();
-        match together {
+        match batch {
             [] => return Ok(()),
-            // It may be as long as a command can be.
-            [one] => command.clone_from(one),
+            // A single command may have the maximum size, which leaves no room for a wrapper.
+            [single] => command.clone_from(single),
             several => {
                 let commands: Vec<&[u8]> = several.iter().map(Vec::as_slice).collect();
                 Command::Many { commands: Strings::new(&commands) }.encode(&mut command)?;
             }
         }
-        if self.sent.len() == AHEAD {
-            self.take_answer()?;
+        if self.in_flight.len() == IN_FLIGHT_MAX {
+            self.await_response()?;
         }
-        self.sent.push_back((together.len(), self.client.write(command)));
+        self.in_flight.push_back((batch.len(), self.client.write(command)));
         Ok(())
     }
 
-    fn take_answer(&mut self) -> Result<(), RestoreError> {
-        let Some((count, call)) = self.sent.pop_front() else { return Ok(()) };
+    fn await_response(&mut self) -> Result<(), RestoreError> {
+        let Some((count, call)) = self.in_flight.pop_front() else { return Ok(()) };
         let (written, keys) = (self.written, self.keys);
-        let answer = call.wait().map_err(|source| RestoreError::Write { written, keys, source })?;
+        let response = call.wait().map_err(|source| RestoreError::Write { written, keys, source })?;
         let refused =
             |outcome: Outcome<'_>| RestoreError::Refused { written, keys, outcome: format!("{outcome:?}") };
-        match Outcome::parse(&answer)? {
+        match Outcome::parse(&response)? {
             Outcome::Done => {}
             Outcome::Results(results) => {
                 for result in results.iter().flatten() {
@@ -257,8 +256,8 @@ impl Writer {
             outcome => return Err(refused(outcome)),
         }
         self.written += count;
-        if self.told_at.elapsed() >= TELL_EVERY {
-            self.told_at = Instant::now();
+        if self.reported_at.elapsed() >= PROGRESS_INTERVAL {
+            self.reported_at = Instant::now();
             eprintln!("{} of {keys} keys", self.written);
         }
         Ok(())

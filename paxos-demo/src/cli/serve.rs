@@ -1,4 +1,4 @@
-//! `paxos-demo replica`: one replica as a process.
+//! The `replica` command: runs one replica of the store, with its Redis and metrics listeners.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
@@ -18,92 +18,92 @@ use crate::driver::DriverError;
 use crate::metrics::{Phase, serve_phases};
 use crate::redis::Server;
 use crate::redis::certificate::{Certificate, CertificateError};
-use crate::redis::doors::{Doors, Limits, UnixDoor};
+use crate::redis::listeners::{Limits, Listeners, UnixSocket};
 use crate::redis::passwords::{PasswordError, Passwords};
 use crate::replica::StartError;
 use electrode_replica::node::config::{ConfigError, Durability};
 use electrode_replica::node::key_file::KeyFileError;
 use electrode_replica::storage::StorageError;
 
-/// Why a replica did not start, or ended.
+/// The reason why a replica failed to start, or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// The configuration is wrong.
+    /// The configuration is unusable.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The key file is wrong.
+    /// The key file is unusable.
     #[error("{0}{hint}", hint = super::hints::key_file(.0))]
     KeyFile(#[from] KeyFileError),
-    /// The index is not in it.
+    /// The index is not in the configuration.
     #[error("--id {id}: {} lists replicas 0 to {}", config.display(), members - 1)]
     NoSuchReplica {
-        /// The index.
+        /// The requested index.
         id: u8,
-        /// The file.
+        /// The configuration file.
         config: PathBuf,
-        /// Replicas in it.
+        /// The number of replicas in the file.
         members: usize,
     },
-    /// A durability that needs a directory.
+    /// The durability mode needs a data directory.
     #[error("durability {0} needs a directory for its log: specify --data-dir")]
     NoDirectory(Durability),
-    /// Nobody returns this any more.
+    /// No longer returned.
     #[error("--metrics is not available in this version")]
     Metrics,
     /// The listener for metrics could not be opened.
     #[error("cannot serve metrics on {addr}: {source}; choose another --metrics")]
     ListenForMetrics {
-        /// Its address.
+        /// The listen address.
         addr: SocketAddr,
-        /// What the system said.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// A listener could not be opened.
+    /// A Redis TCP listener could not be opened.
     #[error("cannot listen for Redis clients on {addr}: {source}; choose another --resp")]
     Listen {
-        /// Its address.
+        /// The listen address.
         addr: SocketAddr,
-        /// What the system said.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The socket for clients of this machine could not be opened.
+    /// The Redis Unix socket could not be opened.
     #[error("cannot listen for Redis clients at {}: {source}; choose another --resp-unix", path.display())]
     ListenAt {
-        /// Its path.
+        /// The socket's path.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// Clients could not trust it.
+    /// The TLS certificate is unusable.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// Anybody could come in.
+    /// Remote Redis clients would be unauthenticated.
     #[error(
         "cluster.toml sets `protected`, but remote Redis clients would need no password on {0}: specify \
          --resp-passwords, or listen on 127.0.0.1"
     )]
     Open(SocketAddr),
-    /// Anybody could go round the passwords.
+    /// UDP clients could bypass the Redis passwords.
     #[error(
         "Redis clients need a password, but UDP clients on {0} would be unauthenticated: create a key with \
          `paxos-demo key client` and set client_key_file in cluster.toml"
     )]
     OpenOverUdp(SocketAddr),
-    /// Nobody could be let in.
+    /// The password file is unusable.
     #[error(transparent)]
     Passwords(#[from] PasswordError),
     /// The namespace could not be entered.
     #[error("cannot enter the network namespace {}: {reason}", path.display())]
     Netns {
-        /// Its path.
+        /// The namespace's path.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         reason: String,
     },
-    /// It cannot run as the user, or with the capabilities, that it should.
+    /// Switching users or dropping capabilities failed.
     #[error(transparent)]
     Privileges(#[from] PrivilegeError),
-    /// The data directory is not this user's.
+    /// The replica's user cannot access the data directory.
     #[error(
         "{source}. The replica runs as {user}, without root's permission override: make that user the owner \
          of the directory (chown -R {user} {})", dir.display()
@@ -111,9 +111,9 @@ pub enum ServeError {
     Forbidden {
         /// The directory.
         dir: PathBuf,
-        /// Who the replica runs as.
+        /// The replica's user.
         user: String,
-        /// What was refused.
+        /// The underlying error.
         source: StorageError,
     },
     /// The data directory is unusable.
@@ -122,36 +122,36 @@ pub enum ServeError {
     /// The endpoint could not be opened.
     #[error(transparent)]
     Endpoint(#[from] electrode::Error),
-    /// The replica cannot begin with what it is told, or with what it remembers.
+    /// The settings or the persistent state prevent the start.
     #[error(transparent)]
     Replica(#[from] StartError),
-    /// It ran, and ended.
+    /// The running replica failed.
     #[error("{0}{hint}", hint = super::hints::driver(.0))]
     Driver(#[from] DriverError),
-    /// Something of the process failed.
+    /// A system call failed.
     #[error("{what}: {source}")]
     Io {
-        /// What.
+        /// The operation.
         what: &'static str,
-        /// What the system said.
+        /// The underlying error.
         source: std::io::Error,
     },
 }
 
-/// Runs a replica until SIGTERM, and then until the group can do without it; or until SIGINT.
+/// Runs a replica. SIGTERM stops it as soon as that is safe, and SIGINT stops it immediately.
 pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
     run(args, false)
 }
 
-pub(super) fn run(args: &ReplicaArgs, joins: bool) -> Result<(), ServeError> {
+pub(super) fn run(args: &ReplicaArgs, join: bool) -> Result<(), ServeError> {
     let exit_on_signal = signals::ExitOnSignal::arm().map_err(io_error("signal handler"))?;
     let signals = signals::catch().map_err(io_error("signal handler"))?;
-    log::begin(args.log);
-    let mut startup = Startup::new(&args.config, args.id).map_err(|error| refused(error, args))?.join(joins);
+    log::init(args.log);
+    let mut startup = Startup::new(&args.config, args.id).map_err(|error| translate(error, args))?.join(join);
     check_access(args, startup.settings())?;
-    // The first touch of a huge page holds commits up for milliseconds. A kernel that cannot turn them off has none.
+    // Faulting in a huge page stalls commits for milliseconds. This fails only on kernels without huge pages.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
-    // A socket stays in the namespace in which it was opened: Redis clients are outside.
+    // Bind before entering the namespace, because Redis clients connect from outside it.
     let (resp, resp_tls) = (args.resp.map(reserve).transpose()?, args.resp_tls.map(reserve).transpose()?);
     let metrics = args
         .metrics
@@ -172,7 +172,7 @@ pub(super) fn run(args: &ReplicaArgs, joins: bool) -> Result<(), ServeError> {
     if let Some(listener) = metrics {
         serve_phases(listener, phase.subscribe()).map_err(io_error("serving metrics"))?;
     }
-    let (config, mode) = wait_to_start(args, startup, &phase).map_err(|error| refused(error, args))?;
+    let (config, mode) = wait_to_start(args, startup, &phase).map_err(|error| translate(error, args))?;
     // From here on the process changes files, so signals wait for the node.
     drop(exit_on_signal);
     check_access(args, &config)?.iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -183,7 +183,7 @@ pub(super) fn run(args: &ReplicaArgs, joins: bool) -> Result<(), ServeError> {
     let unix = unix.map(listen_at).transpose()?;
     let _sweeper = Sweeper::start().map_err(io_error("starting a thread"))?;
     let is_volatile = config.durability == Durability::Memory;
-    let node = start_node(args, config, mode).map_err(|error| refused(error, args))?;
+    let node = start_node(args, config, mode).map_err(|error| translate(error, args))?;
     phase.send_replace(Phase::Running(node.probes().clone()));
     let unix = match (unix, &args.resp_unix) {
         (None, Some(path)) => Some(listen_at(path)?),
@@ -194,20 +194,20 @@ pub(super) fn run(args: &ReplicaArgs, joins: bool) -> Result<(), ServeError> {
         input_bytes: (args.resp_buffers as usize) << 20,
         argument_bytes: args.resp_argument_bytes as usize,
     };
-    let doors = Doors { tcp: resp, tls: resp_tls.zip(certificate), unix, passwords, limits };
-    let is_open = doors.tcp.is_some() || doors.tls.is_some() || doors.unix.is_some();
+    let listeners = Listeners { tcp: resp, tls: resp_tls.zip(certificate), unix, passwords, limits };
+    let has_listener = listeners.tcp.is_some() || listeners.tls.is_some() || listeners.unix.is_some();
     let (transport, group) = node.local_transport();
-    let resp = is_open.then(|| Server::open(doors, group.clone(), args.id.into(), Some(transport)));
+    let resp = has_listener.then(|| Server::open(listeners, group.clone(), args.id.into(), Some(transport)));
     let resp = resp.transpose().map_err(io_error("starting the Redis front-end"))?;
 
     let (admin, handle) = (node.admin().clone(), signals.handle());
-    let attend = move || {
+    let handle_signals = move || {
         // A replica that started alone may have peers by now.
         let must_wait = || is_volatile && group.members().len() > 1;
         signals::handle(signals, &admin, must_wait, || resp.as_ref().is_none_or(Server::close));
         admin.abort();
     };
-    let thread = std::thread::Builder::new().name("signals".into()).spawn(attend);
+    let thread = std::thread::Builder::new().name("signals".into()).spawn(handle_signals);
     let thread = thread.map_err(io_error("signal handler"))?;
     let stopped = node.join().wait();
     handle.close();
@@ -249,7 +249,7 @@ fn reserve(addr: SocketAddr) -> Result<impl FnOnce() -> Result<TcpListener, Serv
     Ok(move || socket.listen(libc::SOMAXCONN).map(|()| socket.into()).map_err(failed))
 }
 
-/// Waits for host names and peers, and reports each obstacle in the log and to probes.
+/// Waits for host names and peers, and reports the reason for the wait in the log and to health probes.
 fn wait_to_start(
     args: &ReplicaArgs,
     startup: Startup,
@@ -277,14 +277,14 @@ fn wait_to_start(
 fn start_node(args: &ReplicaArgs, config: Group, mode: StartMode) -> Result<RawNode, OpenError> {
     let passwords = args.resp_passwords.clone();
     let mut builder = crate::store::node_builder(config, args.id)
-        .answers_again(true)
+        .read_cache(true)
         .start_mode(mode)
         .bootstrap(args.bootstrap)
         .replaces_lost(args.replace)
         .without_missing(args.without_missing)
         // A replica with its own namespace runs on a virtual host, next to the others.
         .one_machine(args.netns.is_some())
-        .endpoint(endpoint_choices(args))
+        .endpoint(endpoint_options(args))
         .drop_privileges(true)
         .hints(super::hints::remedy)
         .config_file(&args.config)
@@ -305,24 +305,24 @@ fn io_error(what: &'static str) -> impl FnOnce(std::io::Error) -> ServeError {
     move |source| ServeError::Io { what, source }
 }
 
-fn listen_at(path: &Path) -> Result<UnixDoor, ServeError> {
-    UnixDoor::at(path).map_err(|source| ServeError::ListenAt { path: path.to_owned(), source })
+fn listen_at(path: &Path) -> Result<UnixSocket, ServeError> {
+    UnixSocket::at(path).map_err(|source| ServeError::ListenAt { path: path.to_owned(), source })
 }
 
-/// Whether the directory of `file` is missing and will be created along with the data directory.
+/// Returns whether the directory of `file` is missing and will be created along with the data directory.
 fn awaits_data_dir(file: &Path, data_dir: Option<&Path>) -> bool {
     let (Ok(file), Some(Ok(data_dir))) = (absolute(file), data_dir.map(absolute)) else { return false };
     file.parent().is_some_and(|dir| data_dir.starts_with(dir) && !dir.exists())
 }
 
-/// What the command line says of the endpoint.
-fn endpoint_choices(args: &ReplicaArgs) -> impl FnOnce(&mut EndpointConfig) + Send + 'static {
+/// Returns a function that applies the command-line options to the endpoint's configuration.
+fn endpoint_options(args: &ReplicaArgs) -> impl FnOnce(&mut EndpointConfig) + Send + 'static {
     let (backend, interface, hook, tc) = (args.backend, args.interface.clone(), args.hook, args.tc);
-    const SAME: &str = "the command line and the library use the same words";
+    const SAME_NAMES: &str = "the command line and the library use the same words";
     move |endpoint| {
-        endpoint.backend = backend.as_str().parse().expect(SAME);
+        endpoint.backend = backend.as_str().parse().expect(SAME_NAMES);
         endpoint.interface = interface;
-        endpoint.hook = hook.as_str().parse().expect(SAME);
+        endpoint.hook = hook.as_str().parse().expect(SAME_NAMES);
         endpoint.tc = match tc {
             TcChoice::Auto => TcMechanism::Auto,
             TcChoice::Tcx => TcMechanism::Tcx,
@@ -331,8 +331,8 @@ fn endpoint_choices(args: &ReplicaArgs) -> impl FnOnce(&mut EndpointConfig) + Se
     }
 }
 
-/// The same in the words of the command line, with its flags.
-fn refused(error: OpenError, args: &ReplicaArgs) -> ServeError {
+/// Translates an error into the variant whose message names this program's flags.
+fn translate(error: OpenError, args: &ReplicaArgs) -> ServeError {
     match error {
         OpenError::Config(error) => error.into(),
         OpenError::NoSuchMember { id, members } => {

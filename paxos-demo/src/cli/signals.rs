@@ -1,4 +1,5 @@
-//! The signals of a replica. SIGTERM is a planned stop, which [`CANCEL`] cancels while the replica still waits for the group.
+//! Signal handling of a replica. SIGTERM starts a graceful stop, which [`CANCEL`] cancels while the replica
+//! still waits for the group.
 //! SIGINT or a second SIGTERM stops it at once. SIGHUP reloads its files.
 
 use std::io;
@@ -10,7 +11,7 @@ use electrode_replica::{Admin, NotSafe};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGURG};
 use signal_hook::iterator::Signals;
 
-/// How long a planned stop waits for the group. Service managers wait longer before they kill.
+/// How long a graceful stop waits for the group. Service managers wait longer before they kill.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long Redis clients have to get their last responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,8 +43,8 @@ pub(super) fn catch() -> io::Result<Signals> {
     Signals::new([SIGTERM, SIGINT, SIGHUP, CANCEL])
 }
 
-/// Handles signals until they are closed or the node must stop at once. A planned stop waits for the group if `must_wait`, and then
-/// calls `drain` until that returns true.
+/// Handles signals until they are closed or the node must stop at once. A graceful stop waits for the group
+/// if `must_wait`, and then calls `drain` until that returns true.
 pub(super) fn handle(
     mut signals: Signals,
     admin: &Admin,
@@ -60,8 +61,8 @@ pub(super) fn handle(
                     Some(CANCEL) => tracing::info!("not stopping: the request was cancelled"),
                     Some(_) => return,
                     None => {
-                        let since = Instant::now();
-                        while !drain() && since.elapsed() < DRAIN_TIMEOUT {
+                        let started = Instant::now();
+                        while !drain() && started.elapsed() < DRAIN_TIMEOUT {
                             if interruption(&mut signals, admin).is_some_and(|signal| signal != CANCEL) {
                                 return;
                             }
@@ -77,7 +78,7 @@ pub(super) fn handle(
     }
 }
 
-/// Returns a pending signal that concerns a planned stop. A node that has ended counts as SIGINT.
+/// Returns a pending signal that affects a graceful stop. A node that has stopped counts as SIGINT.
 fn interruption(signals: &mut Signals, admin: &Admin) -> Option<i32> {
     match signals.pending().next() {
         _ if signals.is_closed() => Some(SIGINT),
@@ -89,9 +90,9 @@ fn interruption(signals: &mut Signals, admin: &Admin) -> Option<i32> {
     }
 }
 
-/// Waits until the group can spare this replica or the time is up. Returns the signal that interrupted the wait, if any.
+/// Waits until it is safe to stop, or until the timeout. Returns the signal that interrupted the wait, if any.
 fn wait_for_group(signals: &mut Signals, admin: &Admin) -> Option<i32> {
-    let (since, mut signal, mut logged) = (Instant::now(), None, None);
+    let (started, mut signal, mut logged) = (Instant::now(), None, None);
     let result = admin.prepare_stop(|reason| {
         if *reason != NotSafe::Unconfirmed && logged.replace(*reason) != Some(*reason) {
             tracing::warn!(
@@ -100,7 +101,7 @@ fn wait_for_group(signals: &mut Signals, admin: &Admin) -> Option<i32> {
             );
         }
         signal = interruption(signals, admin);
-        signal.is_none() && since.elapsed() < STOP_TIMEOUT
+        signal.is_none() && started.elapsed() < STOP_TIMEOUT
     });
     if let (Err(reason), None) = (result, signal) {
         tracing::warn!("stopping although {reason}: data held only by this replica is lost");

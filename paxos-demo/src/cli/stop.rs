@@ -1,4 +1,4 @@
-//! A request to stop: Ctrl-C, SIGTERM or SIGHUP. Whoever waits looks at it often, and cleans up on its way out.
+//! A cancellation flag, set by Ctrl-C, SIGTERM or SIGHUP. Long-running commands poll it and clean up before they exit.
 
 use std::io;
 use std::sync::Arc;
@@ -7,18 +7,17 @@ use std::time::{Duration, Instant};
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-/// How long a wait goes on after the request at most.
-const GLANCE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The request; clones share it.
+/// A stop request, shared between clones.
 #[derive(Clone, Debug, Default)]
 pub struct Stop {
     flag: Arc<AtomicBool>,
 }
 
 impl Stop {
-    /// Turns the signals into the request. A second signal ends the process at once: children and namespaces
-    /// go with it all the same, the kernel sees to that.
+    /// Returns a flag that the signals set. A second signal exits immediately; the kernel still removes child
+    /// processes and namespaces.
     pub fn on_signals() -> io::Result<Self> {
         let stop = Self::default();
         for signal in [SIGINT, SIGTERM, SIGHUP] {
@@ -28,40 +27,40 @@ impl Stop {
                     signal_hook::low_level::exit(1);
                 }
             };
-            // One action, for a signal that came between two would meet the first alone and be lost.
+            // Register a single action: a signal that arrived between two registrations would be lost.
             // SAFETY: swapping an atomic and `_exit` are async-signal-safe, and nothing in it can panic.
             unsafe { signal_hook::low_level::register(signal, request) }?;
         }
         Ok(stop)
     }
 
-    /// Whether it was asked for.
+    /// Returns whether a stop was requested.
     pub fn requested(&self) -> bool {
         self.flag.load(Ordering::Relaxed)
     }
 
-    /// Asks for it.
+    /// Requests a stop.
     pub fn request(&self) {
         self.flag.store(true, Ordering::Relaxed);
     }
 
-    /// The flag itself, for a loop that has no use for the rest.
+    /// Returns the underlying flag.
     pub fn flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.flag)
     }
 
-    /// Sleeps; true if the request came before the time was over.
+    /// Sleeps for `duration`, or until a stop is requested. Returns whether one was.
     pub fn sleep(&self, duration: Duration) -> bool {
-        let until = Instant::now() + duration;
+        let deadline = Instant::now() + duration;
         loop {
-            let left = until.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             if self.requested() {
                 return true;
             }
-            if left.is_zero() {
+            if remaining.is_zero() {
                 return false;
             }
-            std::thread::sleep(left.min(GLANCE));
+            std::thread::sleep(remaining.min(POLL_INTERVAL));
         }
     }
 }
@@ -71,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sleep_ends_with_its_time_or_with_the_request() {
+    fn sleep_ends_on_timeout_or_request() {
         let stop = Stop::default();
         assert!(!stop.sleep(Duration::from_millis(1)));
         let other = stop.clone();

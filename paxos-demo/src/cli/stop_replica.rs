@@ -1,4 +1,4 @@
-//! `paxos-demo stop`: ends the replica that runs on this machine, if the group can do without it.
+//! The `stop` command: stops a local replica, unless that would lose data.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,19 +8,20 @@ use std::time::Duration;
 use clap::Args;
 use rustix::process::Signal;
 
-use super::commands::{CommandError, system};
-use super::proof::Proven;
-use super::reach;
+use super::commands::{CommandError, system_error};
+use super::connect;
+use super::process::ReplicaProcess;
 use super::serve::ServeError;
 use crate::store::session::Group;
 use electrode_replica::node::config::Durability;
 use electrode_replica::node::safe_to_stop::{StopCheck, has_quorum_without};
 use electrode_replica::node::status_client::{StatusClient, voters};
 
-/// How long the others may take to show that they have everything. Under load a single look finds one that is a packet behind.
-const LOOKS: Duration = Duration::from_secs(2);
-/// How long a replica may take to end: it stays for up to half of this if the others need it after all.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long the other replicas have to prove that they are up to date. Under load, a single poll usually
+/// finds one slightly behind.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a replica may take to exit. It waits for up to half of this if stopping has become unsafe.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Options of `stop`.
 #[derive(Debug, Args)]
@@ -39,111 +40,112 @@ pub struct StopArgs {
     pub force: bool,
 }
 
-/// Why a replica was not stopped.
+/// An error of `stop`.
 #[derive(Debug, thiserror::Error)]
 pub enum StopError {
-    /// Nobody says which process it is.
+    /// The replica does not respond, so its PID is unknown.
     #[error(
         "replica {id} does not respond at {address}: it is down, hangs, or uses a different cluster.toml. If \
          its process still exists, send it SIGTERM on its host"
     )]
     Silent {
-        /// Its index.
+        /// The replica's index.
         id: usize,
-        /// Its address.
+        /// The replica's address.
         address: SocketAddr,
     },
-    /// Its process is not here.
+    /// The replica runs on another host or in another container.
     #[error(
         "replica {id} does not run here: it reports PID {pid}, but no local process with that PID is bound to \
          {address}. Run this command on the replica's host, or in its container"
     )]
     Elsewhere {
-        /// Its index.
+        /// The replica's index.
         id: usize,
-        /// What it says.
+        /// The reported PID.
         pid: u32,
-        /// Its address.
+        /// The replica's address.
         address: SocketAddr,
     },
-    /// Its process may be here.
+    /// The process cannot be inspected.
     #[error(
         "cannot verify that process {pid} is replica {id}: {source}. Run this command on the replica's host, \
          as root or as the user that started it"
     )]
     Hidden {
-        /// Its index.
+        /// The replica's index.
         id: usize,
-        /// What it says.
+        /// The reported PID.
         pid: u32,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Another program, to which signals may mean something else.
+    /// The replica runs in another program, which may handle signals differently.
     #[error(
         "process {pid} is replica {id}, but it is not `paxos-demo replica` and may handle signals \
          differently: use that program's own controls"
     )]
     Foreign {
-        /// Its index.
+        /// The replica's index.
         id: usize,
-        /// Its process.
+        /// The replica's PID.
         pid: u32,
     },
-    /// It would take along what nobody else knows.
+    /// Stopping the replica would lose data.
     #[error(
         "stopping replica {id} now would lose data, because {obstacle}. Retry after `paxos-demo client status \
          --wait safe` returns, or stop it anyway with --force"
     )]
     Needed {
-        /// Its index.
+        /// The replica's index.
         id: usize,
-        /// Why the others cannot do without it.
+        /// The reason why stopping is unsafe.
         obstacle: String,
     },
-    /// It was asked to, and goes on.
+    /// The replica was signalled but has not exited.
     #[error(
         "replica {id} (process {pid}) is still running {} s after the stop request. See its log for the \
-         reason; --force stops it immediately", PATIENCE.as_secs()
+         reason; --force stops it immediately", EXIT_TIMEOUT.as_secs()
     )]
     Stays {
-        /// Its index.
+        /// The replica's index.
         id: usize,
-        /// Its process.
+        /// The replica's PID.
         pid: u32,
     },
 }
 
-/// Returns once the replica's process has ended.
+/// Stops the replica and waits for its process to exit.
 pub(super) fn stop(args: &StopArgs) -> Result<(), CommandError> {
     let config = electrode_replica::Group::load_partial(&args.config)?;
     let (id, members) = (usize::from(args.id), config.replicas.len());
     if id >= members {
         return Err(ServeError::NoSuchReplica { id: args.id, config: args.config.clone(), members }.into());
     }
-    reach::enter(args.netns.as_deref(), &args.config, &config)?;
-    let config = reach::with_listen_addresses(reach::as_it_is(&config), &config);
+    connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
+    let config = connect::with_listen_addresses(connect::with_current_addresses(&config), &config);
     let address = config.replicas[id];
-    let client = StatusClient::open(Group::with_key_of(&config)?).map_err(system("open a socket"))?;
+    let client = StatusClient::open(Group::with_key_of(&config)?).map_err(system_error("open a socket"))?;
     let mut check = StopCheck::default();
-    let (mut statuses, _) = check.round(&client, Some(id)).map_err(system("query the status"))?;
-    let said = statuses[id].as_ref().ok_or(StopError::Silent { id, address })?;
-    let process = Proven::find(&config, id, &said.node)?;
+    let (mut statuses, _) = check.round(&client, Some(id)).map_err(system_error("query the status"))?;
+    let status = statuses[id].as_ref().ok_or(StopError::Silent { id, address })?;
+    let process = ReplicaProcess::find(&config, id, &status.node)?;
 
-    let is_spared = !args.force && config.durability == Durability::Memory;
+    let must_be_safe = !args.force && config.durability == Durability::Memory;
     // A quorum that responds may still make no progress, which takes more than one round to see.
     let seems_safe = has_quorum_without(&statuses, &voters(&statuses, config.voters()), &[], id);
-    let mut obstacle = None;
-    if is_spared || seems_safe && !args.force {
-        (statuses, obstacle) = check.wait(&client, Some(id), LOOKS).map_err(system("query the status"))?;
+    let mut blocker = None;
+    if must_be_safe || seems_safe && !args.force {
+        (statuses, blocker) =
+            check.wait(&client, Some(id), CHECK_TIMEOUT).map_err(system_error("query the status"))?;
     }
-    if is_spared && let Some(obstacle) = obstacle {
-        return Err(StopError::Needed { id, obstacle: obstacle.to_string() }.into());
+    if must_be_safe && let Some(blocker) = blocker {
+        return Err(StopError::Needed { id, obstacle: blocker.to_string() }.into());
     }
     let voters = voters(&statuses, config.voters());
     if voters.contains(&id) && !has_quorum_without(&statuses, &voters, check.stalled(), id) {
         let reason =
-            obstacle.map_or("the remaining voters are not a quorum".into(), |reason| reason.to_string());
+            blocker.map_or("the remaining voters are not a quorum".into(), |reason| reason.to_string());
         println!("The group is unavailable until replica {id} is back: {reason}.");
         if config.durability == Durability::Memory && args.force {
             println!(
@@ -153,20 +155,22 @@ pub(super) fn stop(args: &StopArgs) -> Result<(), CommandError> {
     }
     process
         .signal(if args.force { Signal::INT } else { Signal::TERM })
-        .map_err(system("signal the replica"))?;
-    let has_ended = |patience| process.has_ended(patience).map_err(system("wait for the replica to exit"));
-    if is_spared && !has_ended(LOOKS)? {
-        // Another one may have left since.
-        let (_, obstacle) = check.wait(&client, Some(id), LOOKS).map_err(system("query the status"))?;
-        if let Some(obstacle) = obstacle {
+        .map_err(system_error("signal the replica"))?;
+    let exits_within =
+        |timeout| process.wait_for_exit(timeout).map_err(system_error("wait for the replica to exit"));
+    if must_be_safe && !exits_within(CHECK_TIMEOUT)? {
+        // Another replica may have stopped in the meantime.
+        let (_, blocker) =
+            check.wait(&client, Some(id), CHECK_TIMEOUT).map_err(system_error("query the status"))?;
+        if let Some(blocker) = blocker {
             // See `signals::CANCEL`.
-            process.signal(Signal::URG).map_err(system("signal the replica"))?;
-            if !has_ended(LOOKS)? {
-                return Err(StopError::Needed { id, obstacle: obstacle.to_string() }.into());
+            process.signal(Signal::URG).map_err(system_error("signal the replica"))?;
+            if !exits_within(CHECK_TIMEOUT)? {
+                return Err(StopError::Needed { id, obstacle: blocker.to_string() }.into());
             }
         }
     }
-    if !has_ended(PATIENCE)? {
+    if !exits_within(EXIT_TIMEOUT)? {
         return Err(StopError::Stays { id, pid: process.pid }.into());
     }
     println!("Replica {id} has stopped.");

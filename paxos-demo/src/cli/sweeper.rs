@@ -1,39 +1,39 @@
-//! Memory that was freed goes back to the system on a thread of its own.
+//! A background thread that returns freed memory to the system.
 //!
-//! Left to itself the allocator does that a second later, on whichever thread happens to call it then. After a log or a snapshot was let
-//! go of, that can take 15 ms, in which the thread serves nobody.
+//! By default, mimalloc purges after one second, on whichever thread calls it next. After a log or snapshot
+//! was freed, that can stall the thread for 15 ms.
 
 use std::io;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-// Links what is declared below, also into a program that has another allocator.
+// Links the functions declared below, even into a program with another allocator.
 use mimalloc as _;
 
-/// Sooner than the allocator would do it.
-const EVERY: Duration = Duration::from_millis(700);
+/// Shorter than the allocator's own purge delay.
+const INTERVAL: Duration = Duration::from_millis(700);
 
 unsafe extern "C" {
     safe fn mi_thread_init();
     safe fn mi_collect(force: bool);
 }
 
-/// Sweeps until it is dropped.
+/// A handle that stops the thread when dropped.
 pub(super) struct Sweeper {
-    _end: Sender<()>,
+    _shutdown: Sender<()>,
 }
 
 impl Sweeper {
     pub(super) fn start() -> io::Result<Self> {
-        let (_end, ended) = channel();
+        let (_shutdown, shutdown_rx) = channel();
         std::thread::Builder::new().name("sweeper".into()).spawn(move || {
-            // It does nothing for a thread that it does not know.
+            // `mi_collect` does nothing on an uninitialised thread.
             mi_thread_init();
-            while ended.recv_timeout(EVERY) == Err(RecvTimeoutError::Timeout) {
+            while shutdown_rx.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 mi_collect(true);
             }
         })?;
-        Ok(Self { _end })
+        Ok(Self { _shutdown })
     }
 }
 
@@ -47,8 +47,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_freed_is_given_back_although_nobody_calls_the_allocator() {
-        // The smallest pages that there are, and the largest.
+    fn freed_memory_is_returned_while_allocator_is_idle() {
+        // The smallest and the largest page size.
         let (page, alignment) = (1 << 12, 1 << 16);
         let layout = Layout::from_size_align(16 << 20, alignment).unwrap();
         // SAFETY: the layout has a size, and the block is written before it is freed.
@@ -64,10 +64,10 @@ mod tests {
             unsafe { libc::mincore(block.cast(), layout.size(), pages.as_mut_ptr()) };
             pages.iter().filter(|page| **page & 1 == 1).count()
         };
-        let (_sweeper, since) = (Sweeper::start().unwrap(), Instant::now());
+        let (_sweeper, started) = (Sweeper::start().unwrap(), Instant::now());
         while resident() > 0 {
-            assert!(since.elapsed() < Duration::from_secs(60), "{} pages stay", resident());
-            std::thread::sleep(EVERY / 10);
+            assert!(started.elapsed() < Duration::from_secs(60), "{} pages stay", resident());
+            std::thread::sleep(INTERVAL / 10);
         }
     }
 }

@@ -1,3 +1,5 @@
+//! Tests of command-line parsing.
+
 use super::*;
 use crate::lab::report::Batch;
 use clap::CommandFactory;
@@ -9,19 +11,19 @@ fn parse(line: &str) -> Result<Command, clap::Error> {
 }
 
 #[test]
-fn the_definition_is_consistent() {
+fn definition_is_consistent() {
     Cli::command().debug_assert();
 }
 
 #[test]
-fn the_help_explains_a_change_of_keys() {
+fn help_explains_key_rotation() {
     let mut cli = Cli::command();
     let help = cli.find_subcommand_mut("key").unwrap().render_long_help().to_string();
     assert!(help.contains("key add FILE") && help.contains("drop_key"), "{help}");
 }
 
 #[test]
-fn the_lines_of_interfaces_md_are_understood() {
+fn documented_command_lines_parse() {
     for line in [
         "replica --config cluster.toml --id 2 --backend ebpf --interface eth0 --hook xdp-generic \
          --resp 127.0.0.1:7000 --metrics 127.0.0.1:9000 --data-dir /tmp/d --durability memory",
@@ -45,7 +47,7 @@ fn the_lines_of_interfaces_md_are_understood() {
     let line = "bench --replicas 3,5,7 --backends udp,ebpf,udp-sendto,udp-multicast --clients 1,16 --batch 1,auto \
                 --payload-bytes 64 --seconds 5 --repeat 5 --offloads broadcast,fast-ack,quorum --hook tc \
                 --durability memory --authentication off,on --json f --plot d";
-    let Ok(Command::Bench(bench)) = parse(line) else { panic!("not understood") };
+    let Ok(Command::Bench(bench)) = parse(line) else { panic!("cannot parse {line}") };
     assert_eq!(bench.replicas, [3, 5, 7]);
     assert_eq!(bench.clients, [1, 16]);
     assert_eq!(bench.batch, [Batch(Batching::One), Batch(Batching::Auto)]);
@@ -53,9 +55,8 @@ fn the_lines_of_interfaces_md_are_understood() {
     assert_eq!(bench.fast_path.offloads, OffloadChoice::ALL);
 }
 
-/// Where one looks for the group is said before the request or after it.
 #[test]
-fn options_of_a_client_stand_on_either_side_of_its_request() {
+fn client_options_may_precede_or_follow_request() {
     for line in [
         "--config c --timeout-ms 70 --netns n status --wait safe",
         "status --wait safe --timeout-ms 70 --netns n --config c",
@@ -65,12 +66,12 @@ fn options_of_a_client_stand_on_either_side_of_its_request() {
         assert_eq!((client.timeout_ms, client.netns.as_deref()), (Some(70), Some(Path::new("n"))));
         assert_eq!(client.config, Path::new("c"));
     }
-    let Ok(Command::Client(client)) = parse("client get k") else { panic!("the file has a usual name") };
+    let Ok(Command::Client(client)) = parse("client get k") else { panic!("--config has a default") };
     assert_eq!(client.config, Path::new("cluster.toml"));
 }
 
 #[test]
-fn the_unit_starts_a_replica_and_lets_it_leave() {
+fn systemd_unit_parses_and_allows_graceful_stop() {
     let unit = include_str!("../../systemd/electrode@.service").replace("\\\n", "").replace("%i", "2");
     let value =
         |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('=')).expect(key);
@@ -85,7 +86,7 @@ fn the_unit_starts_a_replica_and_lets_it_leave() {
 }
 
 #[test]
-fn wrong_use_is_refused_with_code_2() {
+fn usage_errors_exit_with_code_2() {
     for line in [
         "",
         "replica --config c",

@@ -1,7 +1,8 @@
-//! `paxos-demo bench`: backends side by side on this machine.
+//! The `bench` command: compares backends on this machine.
 //!
-//! A fresh group for every run. Within one repeat of one setting the backends run back to back, in turning
-//! order, so that a slow minute of the machine hits both sides of a ratio ([`crate::lab::report`]).
+//! Every run uses a fresh group. Within one repeat of one setting, the backends run back to back in
+//! alternating order, so that a slow period of the machine affects both sides of a ratio
+//! ([`crate::lab::report`]).
 
 pub mod disk;
 pub(crate) mod plan;
@@ -35,33 +36,33 @@ use crate::lab::workload::LoadError;
 use crate::store::VALUE_BYTES_MAX;
 use electrode_replica::node::config::Durability;
 
-/// Why a comparison was not made.
+/// An error of a benchmark.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
-    /// A group did not run.
+    /// The cluster failed.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// One of several groups did not run.
+    /// One of several groups failed.
     #[error("group {group}: {source}")]
     InGroup {
-        /// Its number, from 1.
+        /// The group's number, from 1.
         group: usize,
-        /// Why.
+        /// The cause.
         source: ClusterError,
     },
     /// The load generator failed.
     #[error(transparent)]
     Load(#[from] LoadError),
-    /// Another backend than the one asked for runs.
+    /// A replica does not run the requested backend.
     #[error("the {asked} backend was requested, but replica {id} runs {got}: {reason}")]
     WrongBackend {
-        /// Asked for.
+        /// The requested backend.
         asked: BackendChoice,
         /// The replica.
         id: usize,
-        /// What it runs.
+        /// The actual backend.
         got: String,
-        /// What it says about that.
+        /// The replica's reason for the fallback.
         reason: String,
     },
     /// A file cannot be written.
@@ -69,7 +70,7 @@ pub enum BenchError {
     Write {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
     /// A file cannot be read.
@@ -77,37 +78,37 @@ pub enum BenchError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A file is no report.
+    /// A file is not a valid report.
     #[error("{}: {reason}", path.display())]
     Report {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         reason: String,
     },
-    /// The reports are not of one series of runs.
+    /// The reports are not comparable.
     #[error("these reports cannot be plotted together: {reason}; plot each series separately")]
     Apart {
-        /// What differs.
+        /// The difference.
         reason: String,
     },
-    /// A picture cannot be drawn.
+    /// A chart cannot be drawn.
     #[error("cannot plot {}: {reason}", path.display())]
     Draw {
         /// The file.
         path: PathBuf,
-        /// What the library said.
+        /// The plotting library's error.
         reason: String,
     },
-    /// The system refused something.
+    /// A system call failed.
     #[error("cannot {action}: {source}")]
     System {
-        /// What was tried.
+        /// The operation.
         action: &'static str,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -118,13 +119,13 @@ impl BenchError {
     }
 }
 
-/// Runs the comparison; the exit code tells whether every answer was right.
+/// Runs the benchmark. The exit code indicates whether every response was correct.
 pub fn run(args: &BenchArgs, stop: &Stop) -> Result<u8, BenchError> {
     run_on(args, &Testbed::default(), stop)
 }
 
 pub(crate) fn run_on(args: &BenchArgs, testbed: &Testbed, stop: &Stop) -> Result<u8, BenchError> {
-    if let Some(reason) = wrong_use(args) {
+    if let Some(reason) = usage_error(args) {
         eprintln!("error: {reason}");
         return Ok(EXIT_USAGE);
     }
@@ -137,9 +138,9 @@ pub(crate) fn run_on(args: &BenchArgs, testbed: &Testbed, stop: &Stop) -> Result
         let titled: Vec<_> = plan.iter().map(RunSpec::title).zip(traffic.iter().copied()).collect();
         let report = report(&measured);
         let mut results = results(&report, &measured);
-        results
-            .errors
-            .extend(args.at_least.and_then(|floor| verdict::below(&report, floor, args.repeat.into())));
+        results.errors.extend(
+            args.at_least.and_then(|floor| verdict::check_speedup(&report, floor, args.repeat.into())),
+        );
         Ok(Results {
             text: format!("{}\n{}", table::comparison(&report), appendix(&titled, &testbed.links, disk)),
             json: report.to_json_with(&json_fields(&traffic, testbed, disk)),
@@ -149,7 +150,7 @@ pub(crate) fn run_on(args: &BenchArgs, testbed: &Testbed, stop: &Stop) -> Result
     })
 }
 
-/// The byte figures of the runs, followed by the links and the disk on which they ran.
+/// Formats the traffic of the runs, followed by a description of the links and the disk.
 pub(super) fn appendix(runs: &[(String, Traffic)], links: &LinkArgs, disk: Option<RawDisk>) -> String {
     let mut lines = vec![traffic::summary(runs).to_string()];
     lines.extend(links.is_emulated().then(|| links.to_string()));
@@ -157,7 +158,8 @@ pub(super) fn appendix(runs: &[(String, Traffic)], links: &LinkArgs, disk: Optio
     lines.join("\n")
 }
 
-/// The same for a JSON report, whose released type cannot gain fields. `traffic` has one entry per run.
+/// Returns the data of [`appendix`] as JSON fields, because the released report type cannot gain any.
+/// `traffic` has one entry per run.
 pub(super) fn json_fields(
     traffic: &[Traffic],
     testbed: &Testbed,
@@ -172,10 +174,10 @@ pub(super) fn json_fields(
     ]
 }
 
-/// Draws reports that were written before.
+/// Plots existing reports.
 pub fn draw(args: &PlotArgs) -> Result<u8, BenchError> {
     let reports = read_reports(&args.reports, Report::from_json)?;
-    show(&plot::draw(&reports, &args.out)?);
+    print_chart_paths(&plot::draw(&reports, &args.out)?);
     Ok(EXIT_DONE)
 }
 
@@ -191,18 +193,17 @@ pub(super) fn read_reports<R>(
     paths.iter().map(read).collect()
 }
 
-/// Names the files of pictures.
-pub(crate) fn show(pictures: &[PathBuf]) {
-    if pictures.is_empty() {
+pub(crate) fn print_chart_paths(charts: &[PathBuf]) {
+    if charts.is_empty() {
         eprintln!(
             "these runs vary no parameter that can be plotted: replicas, clients, rate, payload, slots, offloads, authentication, durability"
         );
     }
-    pictures.iter().for_each(|path| println!("{}", path.display()));
+    charts.iter().for_each(|path| println!("{}", path.display()));
 }
 
-/// What the flags ask for but cannot be.
-fn wrong_use(args: &BenchArgs) -> Option<String> {
+/// Returns an error message if the options are invalid.
+fn usage_error(args: &BenchArgs) -> Option<String> {
     if args.backends.contains(&BackendChoice::Auto) {
         return Some("--backends auto: name the backends to compare".to_owned());
     }
@@ -213,7 +214,7 @@ fn wrong_use(args: &BenchArgs) -> Option<String> {
     Some(format!("--payload-bytes {too_long}: a value has at most {VALUE_BYTES_MAX} bytes"))
 }
 
-/// Makes the runs one after the other; stops at the first that cannot be made.
+/// Executes the runs in order, and stops at the first error.
 pub fn run_all(plan: &[RunSpec], stop: &Stop, progress: &mut Progress) -> Result<Vec<Measured>, BenchError> {
     Ok(run_all_on(plan, &LinkArgs::default(), stop, progress)?.0)
 }
@@ -237,13 +238,13 @@ fn run_all_on(
         .collect()
 }
 
-/// The report of these runs.
+/// Builds the report of these runs.
 pub fn report(measured: &[Measured]) -> Report {
     let host = host(measured.iter().map(|m| (m.run.hook.as_str(), m.fabric)));
     Report::new(host, measured.iter().map(|m| m.run.clone()).collect())
 }
 
-/// This machine, of whose runs each had a hook, empty without eBPF, and a fabric.
+/// Describes this machine. `runs` yields each run's hook (empty without eBPF) and fabric.
 pub(crate) fn host<'r>(mut runs: impl Iterator<Item = (&'r str, &'r str)> + Clone) -> Host {
     Host {
         kernel: measure::kernel_release(),
@@ -262,14 +263,14 @@ pub fn write_json(report: &Report, path: &Path) -> Result<(), BenchError> {
 /// Names the commit that is measured; `scripts/bench` sets it before it builds.
 const COMMIT_VARIABLE: &str = "ELECTRODE_COMMIT";
 
-/// The commit that is measured: what `ELECTRODE_COMMIT` says, for the source tree may change while a series of
-/// comparisons runs; without it that of the tree that was built, if it is still there.
+/// Returns the commit being measured: `ELECTRODE_COMMIT`, or else the source tree's HEAD. The variable takes
+/// precedence because the tree may change during a series of benchmarks.
 pub fn commit() -> String {
-    said_or(std::env::var(COMMIT_VARIABLE).ok(), commit_of_tree)
+    configured_or(std::env::var(COMMIT_VARIABLE).ok(), commit_of_tree)
 }
 
-fn said_or(said: Option<String>, tree: impl FnOnce() -> String) -> String {
-    said.filter(|commit| !commit.is_empty()).unwrap_or_else(tree)
+fn configured_or(configured: Option<String>, tree: impl FnOnce() -> String) -> String {
+    configured.filter(|commit| !commit.is_empty()).unwrap_or_else(tree)
 }
 
 fn commit_of_tree() -> String {
@@ -283,10 +284,10 @@ fn commit_of_tree() -> String {
         Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
     let Some(commit) = git(&["rev-parse", "--short", "HEAD"]) else { return String::new() };
-    // Reports that are written meanwhile are no change of what is measured.
-    let tree =
+    // Newly written reports do not make the tree dirty.
+    let status_args =
         ["status", "--porcelain", "--untracked-files=no", "--", ":(top)", ":(top,exclude)bench/results"];
-    let changed = git(&tree).is_some_and(|text| !text.is_empty());
+    let changed = git(&status_args).is_some_and(|text| !text.is_empty());
     if changed { format!("{commit}-dirty") } else { commit }
 }
 
@@ -305,17 +306,18 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_commit_that_is_said_counts_more_than_that_of_the_tree() {
-        let of = |said: Option<&str>| said_or(said.map(str::to_owned), || "tree".to_owned());
-        assert_eq!([of(Some("abc")), of(Some("")), of(None)], ["abc", "tree", "tree"]);
+    fn configured_commit_overrides_tree() {
+        let resolve =
+            |configured: Option<&str>| configured_or(configured.map(str::to_owned), || "tree".to_owned());
+        assert_eq!([resolve(Some("abc")), resolve(Some("")), resolve(None)], ["abc", "tree", "tree"]);
     }
 
     #[test]
-    fn what_cannot_be_is_refused_before_anything_starts() {
-        assert_eq!(wrong_use(&args("")), None);
-        assert!(wrong_use(&args("--backends udp,auto")).unwrap().contains("name the backends"));
-        let text = wrong_use(&args("--payload-bytes 64,1048577")).unwrap();
+    fn invalid_options_are_rejected() {
+        assert_eq!(usage_error(&args("")), None);
+        assert!(usage_error(&args("--backends udp,auto")).unwrap().contains("name the backends"));
+        let text = usage_error(&args("--payload-bytes 64,1048577")).unwrap();
         assert!(text.contains("--payload-bytes 1048577"), "{text}");
-        assert_eq!(wrong_use(&args("--payload-bytes 0,1048576")), None);
+        assert_eq!(usage_error(&args("--payload-bytes 0,1048576")), None);
     }
 }

@@ -1,8 +1,7 @@
-//! A whole group on this machine: namespaces or loopback, one child process a replica, and nothing left of it
-//! afterwards.
+//! A local cluster: one child process per replica, in network namespaces or on loopback. Everything is cleaned up on drop.
 //!
 //! ```text
-//!   this process ── RESP listeners on 127.0.0.1 (opened by the children before they move)
+//!   this process ── RESP listeners on 127.0.0.1 (opened before a child enters its namespace)
 //!     ├─ replica 0 (child) in host 0 ─┐
 //!     ├─ replica 1 (child) in host 1 ─┼─ bridge (a namespace as well)
 //!     └─ clients            in host N ┘
@@ -11,13 +10,13 @@
 mod dir;
 mod error;
 mod kernel_logs;
-mod place;
 pub mod process;
 mod program;
 pub mod ready;
 mod settings;
 mod spec;
 pub mod supervise;
+mod topology;
 pub mod xdp_ports;
 
 use std::io;
@@ -32,11 +31,11 @@ use electrode::fabric::{EmulatedLinks, Fabric};
 use self::dir::Dir;
 pub use self::error::ClusterError;
 use self::kernel_logs::KernelLogs;
-pub use self::place::Site;
-use self::place::{Place, check_ports, loopback_addresses, place};
 use self::process::ReplicaProcess;
 use self::settings::Settings;
 pub use self::spec::Spec;
+pub use self::topology::Site;
+use self::topology::{Topology, check_ports, create_topology, loopback_addresses};
 use self::xdp_ports::XdpPorts;
 use crate::cli::privileges;
 use crate::cli::stop::Stop;
@@ -48,30 +47,30 @@ use electrode_replica::node::config::{ClusterConfig, Durability};
 use electrode_replica::node::key_file::edit;
 use electrode_replica::node::process::NodeStatus;
 
-/// Port of every replica inside its host; groups that share hosts have one each from here on.
+/// The replicas' port on their virtual hosts. Groups that share hosts use consecutive ports.
 const PORT: u16 = 7100;
 /// The key file, in the cluster's directory.
 const KEY_FILE: &str = "keys.toml";
-/// If this file exists beside it, clients need its key.
+/// If this file exists next to the key file, clients need its key.
 const CLIENT_KEY_FILE: &str = "clients.toml";
-/// How long a group may take to serve. It is a matter of milliseconds on an idle machine.
+/// How long a group may take to start. An idle machine needs only milliseconds.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a replica may take to leave: it waits for the others where they need it.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(40);
+/// How long a graceful stop may take, including the wait until it is safe.
+const STOP_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// A running group. Dropping it ends the replicas, then removes their network and directory.
+/// A running group. Dropping it stops the replicas, then removes their network and temporary directory.
 #[derive(Debug)]
 pub struct Cluster {
-    // Dropped in this order: processes before the hosts in which they live, and before their files.
+    // Field order matters: the processes must be dropped before their hosts and files.
     replicas: Vec<Option<ReplicaProcess>>,
-    /// Which of them have been started before, in this cluster or an earlier one in the same directory.
-    began: Vec<bool>,
+    /// Whether each replica has run before, in this cluster or an earlier one in the same directory.
+    has_started: Vec<bool>,
     programs: Vec<PathBuf>,
-    /// Which of them have lost their data directory since their last start.
+    /// Whether each replica has lost its data directory since its last start.
     wiped: Vec<bool>,
     links: Option<EmulatedLinks>,
     _xdp_ports: XdpPorts,
-    place: Place,
+    topology: Topology,
     kernel_logs: KernelLogs,
     settings: Settings,
     dir: Dir,
@@ -80,7 +79,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a group and waits until all of it serves. The children die with the calling thread.
+    /// Starts a group and waits until every replica is ready. The children die with the calling thread.
     pub fn start(spec: Spec, stop: &Stop) -> Result<Self, ClusterError> {
         Self::start_on(spec, &LinkArgs::default(), stop)
     }
@@ -93,16 +92,16 @@ impl Cluster {
             cluster.spawn(id)?;
         }
         cluster.await_ready(READY_TIMEOUT, stop)?;
-        cluster.settings.keep();
+        cluster.settings.commit();
         Ok(cluster)
     }
 
     /// Replaces the direct links between the replicas.
     pub(super) fn emulate(&mut self, links: &LinkArgs) -> Result<(), ClusterError> {
-        match &self.place {
+        match &self.topology {
             _ if !links.is_emulated() => {}
-            Place::Fabric(fabric) => self.links = links.apply(fabric, self.spec.replicas)?,
-            Place::Loopback { reason } => {
+            Topology::Fabric(fabric) => self.links = links.apply(fabric, self.spec.replicas)?,
+            Topology::Loopback { reason } => {
                 return Err(ClusterError::system("emulate links")(io::Error::other(reason.clone())));
             }
         }
@@ -113,24 +112,24 @@ impl Cluster {
         if let Some(first) = spec.resp_port {
             check_ports(first, spec.replicas)?;
         }
-        let place = place(&spec)?;
-        let addresses = match &place {
-            Place::Fabric(fabric) => {
-                let address = |id| (fabric.host(spec.host_of(id)).addr(), PORT + spec.number()).into();
+        let topology = create_topology(&spec)?;
+        let addresses = match &topology {
+            Topology::Fabric(fabric) => {
+                let address = |id| (fabric.host(spec.host_of(id)).addr(), PORT + spec.group_index()).into();
                 (0..spec.replicas).map(address).collect()
             }
-            Place::Loopback { .. } => match earlier_addresses(&spec) {
+            Topology::Loopback { .. } => match previous_addresses(&spec) {
                 Some(addresses) => addresses,
                 None => loopback_addresses(spec.replicas)
                     .map_err(ClusterError::system("find free ports on 127.0.0.1"))?,
             },
         };
-        let xdp_ports = match &place {
-            Place::Fabric(fabric) => XdpPorts::prepare(fabric, spec.replicas, spec.hook),
-            Place::Loopback { .. } => Ok(XdpPorts::default()),
+        let xdp_ports = match &topology {
+            Topology::Fabric(fabric) => XdpPorts::prepare(fabric, spec.replicas, spec.hook),
+            Topology::Loopback { .. } => Ok(XdpPorts::default()),
         }
         .map_err(ClusterError::XdpPorts)?;
-        let mut config = ClusterConfig::new(1 + u32::from(spec.number()), addresses);
+        let mut config = ClusterConfig::new(1 + u32::from(spec.group_index()), addresses);
         config.observers = spec.observers;
         config.durability = spec.durability;
         config.offloads = spec.offloads;
@@ -144,19 +143,19 @@ impl Cluster {
         config.mtu = spec.mtu;
         config.quorum_window = config.quorum_window.min(spec.log_slots);
         config.key_file = spec.authenticated.then(|| KEY_FILE.into());
-        // A file with errors is refused here, with the line, and not by each of the replicas.
+        // Validate once here, instead of letting every replica fail.
         ClusterConfig::parse(&config.to_toml())?;
 
         let kernel_logs = KernelLogs::prepare(&spec)?;
         let dir = Dir::new(spec.data_dir.as_deref())?;
         if let (Some(_), Dir::Temporary(dir)) = (&spec.user, &dir) {
-            // Made for its owner's eyes only; the replicas must get to their own directories in it.
+            // A temporary directory is private, but the replicas must reach their subdirectories.
             std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o711))
                 .map_err(ClusterError::system(format!("set the permissions of {}", dir.path().display())))?;
         }
-        let fabric = match &place {
-            Place::Fabric(fabric) => Some(&**fabric),
-            Place::Loopback { .. } => None,
+        let fabric = match &topology {
+            Topology::Fabric(fabric) => Some(&**fabric),
+            Topology::Loopback { .. } => None,
         };
         let client_key_file = std::path::absolute(dir.path().join(CLIENT_KEY_FILE)).ok();
         config.client_key_file = client_key_file.filter(|file| spec.authenticated && file.exists());
@@ -164,24 +163,24 @@ impl Cluster {
         let settings = Settings::write(dir.path(), &config, fabric)?;
         let key_file = dir.path().join(KEY_FILE);
         if spec.authenticated && !key_file.exists() {
-            edit::take(&key_file, edit::Step::New)?;
+            edit::apply_step(&key_file, edit::Step::New)?;
             if let Some(user) = &spec.user {
                 privileges::give_to(user, &key_file)?;
             }
         }
         let replicas = (0..spec.replicas).map(|_| None).collect();
-        let began = (0..spec.replicas)
+        let has_started = (0..spec.replicas)
             .map(|id| data_dir(dir.path(), id).join(electrode_replica::storage::STATE_FILE).exists())
             .collect();
         let programs = vec![spec.program.clone(); spec.replicas];
         Ok(Self {
             replicas,
-            began,
+            has_started,
             programs,
             wiped: vec![false; spec.replicas],
             links: None,
             _xdp_ports: xdp_ports,
-            place,
+            topology,
             kernel_logs,
             settings,
             dir,
@@ -195,7 +194,7 @@ impl Cluster {
         match (std::fs::create_dir(&data_dir), &self.spec.user) {
             (Ok(()), Some(user)) => privileges::give_to(user, &data_dir)?,
             (Ok(()), None) => {}
-            // Whose it is, it stays; a replica that may not use it says so.
+            // An existing directory keeps its owner. A replica that cannot use it reports that itself.
             (Err(error), _) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
             (Err(error), _) => {
                 return Err(ClusterError::system(format!("create {}", data_dir.display()))(error));
@@ -212,10 +211,10 @@ impl Cluster {
         if self.spec.durability == Durability::Process {
             command.arg("--kernel-logs").arg(self.kernel_logs.path());
         }
-        if !self.began[id] {
-            // A supervisor that repeats this would not notice a lost disk (D6).
+        if !self.has_started[id] {
+            // Only on the first start: repeating the flag would hide a lost disk (D6).
             command.arg("--bootstrap");
-            self.began[id] = true;
+            self.has_started[id] = true;
         }
         if std::mem::take(&mut self.wiped[id]) {
             command.arg("--replace");
@@ -223,7 +222,7 @@ impl Cluster {
         if let Some(resp) = self.resp_address(id) {
             command.arg("--resp").arg(resp.to_string());
         }
-        if let Place::Fabric(fabric) = &self.place {
+        if let Topology::Fabric(fabric) = &self.topology {
             let host = fabric.host(self.spec.host_of(id));
             command.arg("--interface").arg(host.interface()).arg("--netns").arg(host.netns().path());
         }
@@ -249,21 +248,23 @@ impl Cluster {
             let statuses = client
                 .statuses(Duration::from_millis(200))
                 .map_err(ClusterError::system("query the status"))?;
-            let not_ready = statuses.iter().position(|status| !status.as_ref().is_some_and(serves));
-            let Some(silent) = not_ready else { return Ok(()) };
+            let not_ready = statuses.iter().position(|status| !status.as_ref().is_some_and(is_ready));
+            let Some(first_not_ready) = not_ready else { return Ok(()) };
             if start.elapsed() > timeout {
                 return Err(ClusterError::NotReady {
                     waited_s: start.elapsed().as_secs(),
                     state: describe(&statuses),
-                    silent,
-                    log: self.replicas[silent].as_ref().map_or_else(String::new, ReplicaProcess::log_tail),
+                    silent: first_not_ready,
+                    log: self.replicas[first_not_ready]
+                        .as_ref()
+                        .map_or_else(String::new, ReplicaProcess::log_tail),
                 });
             }
             stop.pause(Duration::from_millis(10))?;
         }
     }
 
-    /// An error if a replica has ended.
+    /// Fails if a replica has exited.
     pub fn check_alive(&mut self) -> Result<(), ClusterError> {
         for (id, replica) in self.replicas.iter_mut().enumerate() {
             let Some(replica) = replica else { continue };
@@ -274,70 +275,71 @@ impl Cluster {
         Ok(())
     }
 
-    /// Whether a replica has ended, or was never started.
+    /// Returns whether a replica has exited or was never started.
     pub fn has_ended(&mut self, id: usize) -> bool {
         self.replicas[id].as_mut().is_none_or(|replica| !matches!(replica.exited(), Ok(None)))
     }
 
-    /// The backend that the replicas are asked for: on loopback every peer is local, and no packet meets a hook.
+    /// Returns the replicas' backend. On loopback, `auto` means UDP, because local packets bypass the hooks.
     fn backend(&self) -> BackendChoice {
-        match (&self.place, self.spec.backend) {
-            (Place::Loopback { .. }, BackendChoice::Auto) => BackendChoice::Udp,
+        match (&self.topology, self.spec.backend) {
+            (Topology::Loopback { .. }, BackendChoice::Auto) => BackendChoice::Udp,
             (_, backend) => backend,
         }
     }
 
-    /// The group's configuration.
+    /// Returns the group's configuration.
     pub fn config(&self) -> &ClusterConfig {
         &self.config
     }
 
-    /// Where that is written.
+    /// Returns the path of cluster.toml.
     pub fn config_path(&self) -> PathBuf {
-        self.dir.path().join(settings::CONFIG)
+        self.dir.path().join(settings::CONFIG_FILE)
     }
 
-    /// The key file that all replicas read, if they have keys.
+    /// Returns the path of the key file, if the group is authenticated.
     pub fn key_file(&self) -> Option<PathBuf> {
         self.spec.authenticated.then(|| self.dir.path().join(KEY_FILE))
     }
 
-    /// What the group looks like to a client.
+    /// Returns the client-side configuration.
     pub fn group(&self) -> Group {
         // The file was valid at the start. If it no longer is, the replicas ignore this client.
         Group::with_key_of(&self.config).unwrap_or_else(|_| Group::new(&self.config))
     }
 
-    /// `bridge` or `loopback`.
+    /// Returns `bridge` or `loopback`.
     pub fn fabric_name(&self) -> &'static str {
-        match self.place {
-            Place::Fabric(_) => "bridge",
-            Place::Loopback { .. } => "loopback",
+        match self.topology {
+            Topology::Fabric(_) => "bridge",
+            Topology::Loopback { .. } => "loopback",
         }
     }
 
-    /// Why the replicas share the loopback address, if they do.
+    /// Returns the reason why the replicas run on loopback, if they do.
     pub fn loopback_reason(&self) -> Option<&str> {
-        match &self.place {
-            Place::Fabric(_) => None,
-            Place::Loopback { reason } => Some(reason),
+        match &self.topology {
+            Topology::Fabric(_) => None,
+            Topology::Loopback { reason } => Some(reason),
         }
     }
 
-    /// The virtual hosts, if there are any: replica i lives in host i (in turns, beside other groups), clients in the last.
+    /// Returns the virtual hosts, if any. Replica i runs on host i (rotated if groups share the hosts), and
+    /// clients on the last host.
     pub fn fabric(&self) -> Option<&Fabric> {
-        match &self.place {
-            Place::Fabric(fabric) => Some(fabric),
-            Place::Loopback { .. } => None,
+        match &self.topology {
+            Topology::Fabric(fabric) => Some(fabric),
+            Topology::Loopback { .. } => None,
         }
     }
 
-    /// Process id of a replica; none while it is not running.
+    /// Returns the PID of a running replica.
     pub fn pid(&self, id: usize) -> Option<u32> {
         self.replicas[id].as_ref().map(ReplicaProcess::pid)
     }
 
-    /// Ends a replica at once, as a crash would.
+    /// Kills a replica, to simulate a crash.
     pub fn kill(&mut self, id: usize) -> io::Result<()> {
         self.replicas[id].take().map_or(Ok(()), |mut process| process.kill())
     }
@@ -346,56 +348,55 @@ impl Cluster {
     pub(super) fn wipe(&mut self, id: usize) -> io::Result<()> {
         let dir = data_dir(self.dir.path(), id);
         if self.spec.durability == Durability::Process {
-            self.kernel_logs.forget(&dir);
+            self.kernel_logs.remove(&dir);
         }
         self.wiped[id] = true;
         std::fs::remove_dir_all(dir)
     }
 
-    /// Has a replica leave the group, as for a restart that was planned.
+    /// Stops a replica gracefully.
     pub fn leave(&mut self, id: usize) {
         if let Some(mut process) = self.replicas[id].take() {
-            process.leave(LEAVE_TIMEOUT);
+            process.leave(STOP_TIMEOUT);
         }
     }
 
-    /// Starts a replica that was killed again, with its data directory, as a supervisor would. The child dies
-    /// with the calling thread.
+    /// Restarts a stopped replica with its data directory. The child dies with the calling thread.
     pub fn restart(&mut self, id: usize) -> Result<(), ClusterError> {
         if self.replicas[id].is_some() { Ok(()) } else { self.spawn(id) }
     }
 
-    /// Has a replica run another program from its next start on.
+    /// Sets the executable for a replica's future starts.
     pub fn use_program(&mut self, id: usize, program: PathBuf) {
         self.programs[id] = program;
     }
 
-    /// The end of what a running replica has written.
+    /// Returns the last lines of a running replica's output.
     pub fn log_tail(&self, id: usize) -> Option<String> {
         self.replicas[id].as_ref().map(ReplicaProcess::log_tail)
     }
 
-    /// Where a replica serves Redis clients.
+    /// Returns the address on which a replica serves Redis clients.
     pub fn resp_address(&self, id: usize) -> Option<SocketAddr> {
         self.spec.resp_port.map(|port| (Ipv4Addr::LOCALHOST, port + id as u16).into())
     }
 
-    /// A socket from which the group can be reached.
+    /// Opens a socket from which the group is reachable.
     pub fn client_socket(&self) -> Result<UdpSocket, ClusterError> {
         let open = || open_socket(&self.group());
-        let socket = match &self.place {
-            Place::Fabric(fabric) => fabric.host(self.spec.replicas).netns().run(open)?,
-            Place::Loopback { .. } => open(),
+        let socket = match &self.topology {
+            Topology::Fabric(fabric) => fabric.host(self.spec.replicas).netns().run(open)?,
+            Topology::Loopback { .. } => open(),
         };
         socket.map_err(ClusterError::system("open a client's socket"))
     }
 
-    /// A client of the group.
+    /// Opens a client of the group.
     pub fn client(&self) -> Result<Client, ClusterError> {
         Ok(Client::over(self.client_socket()?, self.group()))
     }
 
-    /// What the replicas say of themselves, as far as they answer in time.
+    /// Returns each replica's status, or `None` if it does not respond in time.
     pub fn statuses(&self, timeout: Duration) -> Result<Vec<Option<NodeStatus>>, ClusterError> {
         self.client()?.statuses(timeout).map_err(ClusterError::system("query the status"))
     }
@@ -410,38 +411,38 @@ impl Stop {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if let Err(error) = self.revive_for_kernel_logs() {
+        if let Err(error) = self.save_pinned_logs() {
             eprintln!(
                 "warning: the last ops acknowledged by a crashed replica were not saved to its directory: {error}"
             );
         }
         process::end_all(self.replicas.iter_mut().flatten());
         if let (Dir::Temporary(dir), Durability::Process) = (&self.dir, self.spec.durability) {
-            (0..self.spec.replicas).for_each(|id| self.kernel_logs.forget(&data_dir(dir.path(), id)));
+            (0..self.spec.replicas).for_each(|id| self.kernel_logs.remove(&data_dir(dir.path(), id)));
         }
     }
 }
 
-/// Those that a group had on the loopback address: what its replicas have written belongs to them.
-fn earlier_addresses(spec: &Spec) -> Option<Vec<SocketAddr>> {
-    let earlier = settings::earlier(spec.data_dir.as_deref()?).ok()??.replicas;
-    let fits = earlier.len() == spec.replicas && earlier.iter().all(|address| address.ip().is_loopback());
-    fits.then_some(earlier)
+/// Returns the loopback addresses of the previous cluster in this directory, because its stored state is tied to them.
+fn previous_addresses(spec: &Spec) -> Option<Vec<SocketAddr>> {
+    let previous = settings::load_previous(spec.data_dir.as_deref()?).ok()??.replicas;
+    let fits = previous.len() == spec.replicas && previous.iter().all(|address| address.ip().is_loopback());
+    fits.then_some(previous)
 }
 
 fn data_dir(dir: &Path, id: usize) -> PathBuf {
     dir.join(format!("replica-{id}"))
 }
 
-/// Whether a replica is in normal operation.
-fn serves(status: &NodeStatus) -> bool {
+/// Returns whether a replica is in normal operation.
+fn is_ready(status: &NodeStatus) -> bool {
     matches!(status.replica.role, RoleName::Leader | RoleName::Follower)
 }
 
 fn describe(statuses: &[Option<NodeStatus>]) -> String {
-    let words = statuses.iter().enumerate().map(|(id, status)| match status {
+    let descriptions = statuses.iter().enumerate().map(|(id, status)| match status {
         Some(status) => format!("replica {id} is {:?} in view {}", status.replica.role, status.replica.view),
         None => format!("replica {id} does not respond"),
     });
-    words.collect::<Vec<_>>().join(", ")
+    descriptions.collect::<Vec<_>>().join(", ")
 }

@@ -1,4 +1,4 @@
-//! `paxos-demo demo`: a stranger sees it work, and what it is worth.
+//! The `demo` command: a short comparison of eBPF with kernel UDP for new users.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ use crate::lab::report::{Batch, Setting};
 use crate::lab::runner::{self, Results};
 use electrode_replica::node::config::{Batching, OffloadChoice};
 
-/// Clients and batching of each block of the table. One request a Prepare is the paper's setting.
+/// Clients and batching of each block of the table. One request per Prepare is the paper's setting.
 const BLOCKS: [(usize, Batching); 3] = [(16, Batching::One), (16, Batching::Auto), (1, Batching::One)];
 const CPU_NOTE: &str =
     "CPU is the whole machine's busy time per request, including clients, softirq and the virtual network.";
 
-/// Runs the demo; the exit code tells whether every answer was right.
+/// Runs the demo. The exit code indicates whether every response was correct.
 pub fn run(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
-    show(args, stop).or_else(runner::interrupted)
+    compare(args, stop).or_else(runner::interrupted)
 }
 
-fn show(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
-    let backends = backends(args, stop)?;
+fn compare(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
+    let backends = detect_backends(args, stop)?;
     let plan: Vec<RunSpec> = BLOCKS
         .into_iter()
         .flat_map(|(clients, batching)| {
@@ -52,8 +52,8 @@ fn show(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
     })
 }
 
-/// Which backends to show; says first what runs where, and why not eBPF where that cannot be.
-fn backends(args: &DemoArgs, stop: &Stop) -> Result<Vec<BackendChoice>, BenchError> {
+/// Starts a trial cluster to choose the backends, and prints the reason if eBPF is unavailable.
+fn detect_backends(args: &DemoArgs, stop: &Stop) -> Result<Vec<BackendChoice>, BenchError> {
     let mut spec = Spec::new(args.replicas).map_err(BenchError::system("locate this executable"))?;
     spec.backend = args.backend;
     spec.authenticated = args.authenticated;
@@ -76,6 +76,6 @@ fn backends(args: &DemoArgs, stop: &Stop) -> Result<Vec<BackendChoice>, BenchErr
     Ok(match args.backend {
         BackendChoice::Auto if ebpf => vec![BackendChoice::Udp, BackendChoice::Ebpf],
         BackendChoice::Auto => vec![BackendChoice::Udp],
-        one => vec![one],
+        requested => vec![requested],
     })
 }

@@ -1,4 +1,4 @@
-//! `paxos-demo failover`: kills the leader again and again, or has it stop, and measures for how long nobody is served.
+//! The `failover` command: repeatedly kills or stops the leader and measures the downtime.
 
 mod probe;
 
@@ -21,49 +21,49 @@ use crate::lab::workload::Load;
 use electrode_replica::core::status::RoleName;
 use electrode_replica::node::process::NodeStatus;
 
-/// How long a group may take to be whole again, or to serve; it is a matter of a second.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// The group runs undisturbed for so long before the next kill, and up to as long again.
-const CALM: Duration = Duration::from_millis(300);
+/// How long a group may take to recover. It normally needs about a second.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The group runs undisturbed for one to two times this duration before each kill.
+const QUIET_PERIOD: Duration = Duration::from_millis(300);
 /// Requests that the background load can have in flight.
 const SESSIONS: usize = 512;
 
-/// `failover --json`.
+/// The report of `failover --json`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct FailoverReport {
-    /// 1.
+    /// The format version, 1.
     pub schema: u32,
     /// Kernel release.
     pub kernel: String,
     /// CPUs of the machine.
     pub cpus: usize,
-    /// What carries the packets: `bridge` or `loopback`.
+    /// The network: `bridge` or `loopback`.
     pub fabric: String,
     /// The backend in use.
     pub backend: String,
-    /// The members had keys.
+    /// Whether messages were authenticated.
     pub authentication: bool,
     /// Members of the group.
     pub replicas: usize,
-    /// Leaders killed, or asked to stop.
+    /// The number of leaders killed or stopped.
     pub kills: u32,
-    /// They were asked to.
+    /// Whether leaders were stopped gracefully.
     pub planned: bool,
-    /// Requests a second that others asked all the while; 0: none.
+    /// Requests per second of the background load, or 0.
     pub rate_rps: u32,
-    /// Their requests.
+    /// Requests completed by the background load.
     pub requests: u64,
-    /// Wrong or missing answers among them.
+    /// Wrong or missing responses in the background load.
     pub errors: u64,
-    /// The configured time after which a silent leader is suspected.
+    /// The configured leader timeout.
     pub leader_timeout_ms: u64,
-    /// The longest time without an answer just before a planned stop, while nothing happened: what else the machine does.
+    /// The longest gap between responses just before a graceful stop, as a baseline for the machine's noise.
     pub undisturbed_ms: Option<Waits>,
-    /// From a kill to the first answer to a request that was sent after it, to any replica. Around a planned stop: the longest
-    /// time without an answer.
+    /// The time from a kill until any replica serves a request sent after it. For a graceful stop, the
+    /// longest gap between responses.
     pub group_ms: Waits,
-    /// From a kill to the first answer to a request that a client with retries began after it. Around a planned stop: the
-    /// longest time that one request took.
+    /// The time from a kill until a retrying client completes a request started after it. For a graceful
+    /// stop, the highest latency.
     pub client_ms: Waits,
 }
 
@@ -72,13 +72,13 @@ pub struct FailoverReport {
 pub struct Waits {
     /// Median.
     pub p50: f64,
-    /// 90 of 100 are shorter.
+    /// 90th percentile.
     pub p90: f64,
-    /// 99 of 100 are shorter.
+    /// 99th percentile.
     pub p99: f64,
-    /// The longest.
+    /// Maximum.
     pub max: f64,
-    /// p99 by the configured timeout.
+    /// `p99` divided by the leader timeout.
     pub p99_by_timeout: f64,
 }
 
@@ -91,7 +91,7 @@ impl Waits {
     }
 }
 
-/// Runs it and returns the exit code.
+/// Runs the measurement and returns the exit code.
 pub fn run(args: &FailoverArgs, stop: &Stop) -> Result<u8, BenchError> {
     runner::run(args.kills as usize, args.json.as_deref(), |progress| measure(args, stop, progress))
 }
@@ -105,36 +105,38 @@ fn measure(args: &FailoverArgs, stop: &Stop, progress: &mut Progress) -> Result<
     let mut cluster = Cluster::start(spec, stop)?;
     let probes = Prober::probes(cluster.client_socket()?, cluster.group()).map_err(system("start probes"))?;
     let client = Prober::client(cluster.client()?).map_err(system("start a client"))?;
-    let longest_us = 2 * PATIENCE.as_micros() as u64;
+    let longest_us = 2 * RECOVERY_TIMEOUT.as_micros() as u64;
     let histogram = || Histogram::<u64>::new_with_max(longest_us, 3).expect("three digits are possible");
     let (mut group_us, mut client_us, mut undisturbed_us) = (histogram(), histogram(), histogram());
     let mut backend = String::new();
     let mut fail_over = |kill: u32, cluster: &mut Cluster, progress: &mut Progress| {
-        cluster.await_ready(PATIENCE, stop)?;
-        stop.pause(CALM + CALM.mul_f64(fastrand::f64()))?;
+        cluster.await_ready(RECOVERY_TIMEOUT, stop)?;
+        stop.pause(QUIET_PERIOD + QUIET_PERIOD.mul_f64(fastrand::f64()))?;
         let leader = leader(cluster, stop)?;
         backend.clone_from(&leader.node.backend);
         let id = leader.replica.id.index();
         progress.begin(&format!("leader was replica {id}"));
         let killed = Instant::now();
         if args.planned {
-            let undisturbed = probes.longest_waits(killed - CALM).0;
+            let undisturbed = probes.longest_waits(killed - QUIET_PERIOD).0;
             undisturbed_us.saturating_record(undisturbed.as_micros() as u64);
             cluster.leave(id);
         } else {
             cluster.kill(id).map_err(system("kill the leader"))?;
         }
-        let silent = || ClusterError::System {
-            action: format!("continue: the group is still unavailable {PATIENCE:?} after kill {kill}"),
+        let timed_out = || ClusterError::System {
+            action: format!(
+                "continue: the group is still unavailable {RECOVERY_TIMEOUT:?} after kill {kill}"
+            ),
             source: std::io::ErrorKind::TimedOut.into(),
         };
         let (group, client) = if args.planned {
-            // It served until another one did: what counts is the longest time without an answer.
-            stop.sleep(CALM);
+            // The old leader serves until the transfer, so the downtime is the longest gap between responses.
+            stop.sleep(QUIET_PERIOD);
             (probes.longest_waits(killed).0, client.longest_waits(killed).1)
         } else {
-            let first = |prober: &Prober| Some(prober.first_answer(killed, PATIENCE)? - killed);
-            (first(&probes).ok_or_else(silent)?, first(&client).ok_or_else(silent)?)
+            let first = |prober: &Prober| Some(prober.first_response(killed, RECOVERY_TIMEOUT)? - killed);
+            (first(&probes).ok_or_else(timed_out)?, first(&client).ok_or_else(timed_out)?)
         };
         group_us.saturating_record(group.as_micros() as u64);
         client_us.saturating_record(client.as_micros() as u64);
@@ -143,9 +145,9 @@ fn measure(args: &FailoverArgs, stop: &Stop, progress: &mut Progress) -> Result<
     };
     let load = args.rate.map(|rate| Load { rate: Some(rate.into()), ..Load::closed(SESSIONS, 64) });
     let ((), mut outcomes, _) =
-        under_loads(std::slice::from_mut(&mut cluster), load.as_slice(), stop, progress, |watch| {
-            watch.begin(CALM * args.kills);
-            let (clusters, progress) = watch.parts();
+        under_loads(std::slice::from_mut(&mut cluster), load.as_slice(), stop, progress, |monitor| {
+            monitor.begin(QUIET_PERIOD * args.kills);
+            let (clusters, progress) = monitor.parts();
             (1..=args.kills).try_for_each(|kill| fail_over(kill, &mut clusters[0], progress))
         })?;
     let background = outcomes.pop();
@@ -174,9 +176,9 @@ fn measure(args: &FailoverArgs, stop: &Stop, progress: &mut Progress) -> Result<
     Ok(Results::new(table(&report), &report, runner::bad_responses(errors)))
 }
 
-/// Who leads. On a busy machine nobody may for a moment, without any kill.
+/// Waits for a leader. A busy machine may briefly have none, even without a kill.
 fn leader(cluster: &Cluster, stop: &Stop) -> Result<NodeStatus, ClusterError> {
-    let since = Instant::now();
+    let started = Instant::now();
     loop {
         let statuses = cluster.statuses(Duration::from_secs(1))?;
         let leaders = statuses.into_iter().flatten().filter(|s| s.replica.role == RoleName::Leader);
@@ -184,7 +186,7 @@ fn leader(cluster: &Cluster, stop: &Stop) -> Result<NodeStatus, ClusterError> {
             return Ok(leader);
         }
         stop.pause(Duration::from_millis(10))?;
-        if since.elapsed() > PATIENCE {
+        if started.elapsed() > RECOVERY_TIMEOUT {
             return Err(ClusterError::system("find the leader")(std::io::ErrorKind::TimedOut.into()));
         }
     }
@@ -225,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_in_milliseconds_and_compared_with_the_timeout() {
+    fn percentiles_are_in_ms_and_relative_to_timeout() {
         let mut us = Histogram::new_with_max(120_000_000, 3).unwrap();
         (1..=100).for_each(|ms| us.record(ms * 1000).unwrap());
         let waits = Waits::of(&us, 50);

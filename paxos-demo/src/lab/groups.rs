@@ -1,8 +1,8 @@
-//! `paxos-demo groups`: several groups on the same hosts and interfaces, backends side by side.
+//! The `groups` command: compares backends with several groups on the same hosts and interfaces.
 //!
-//! Each group has an id, a port, clients and, with eBPF, programs of its own; the programs of all of them are in a row on
-//! each interface, so a packet meets those of the groups before its own as well. As in `bench` what is compared is
-//! neighbours, in turning order.
+//! Each group has its own ID, port, clients and eBPF programs. The programs of all groups are chained on each
+//! interface, so a packet first passes those of the preceding groups. As in `bench`, backends run back to
+//! back in alternating order.
 
 pub mod report;
 pub mod run;
@@ -17,7 +17,7 @@ use crate::lab::bench::table::{grouped, short};
 use crate::lab::bench::{self, BenchError};
 use crate::lab::runner::{self, Results};
 
-/// Runs the comparison; the exit code tells whether every answer was right and no group heard another.
+/// Runs the comparison. The exit code indicates whether every response was correct and no group received another's packets.
 pub fn run(args: &GroupsArgs, stop: &Stop) -> Result<u8, BenchError> {
     if let Some(backend) =
         args.backends.iter().find(|b| matches!(b, BackendChoice::Auto | BackendChoice::UdpMulticast))
@@ -30,11 +30,11 @@ pub fn run(args: &GroupsArgs, stop: &Stop) -> Result<u8, BenchError> {
 }
 
 fn measure(plan: &[Spec], stop: &Stop, progress: &mut Progress) -> Result<Results, BenchError> {
-    let (mut runs, mut problems, mut places) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut runs, mut problems, mut networks) = (Vec::new(), Vec::new(), Vec::new());
     for spec in plan {
         progress.begin(&spec.to_string());
         let measured = run::measure(spec, stop, progress)?;
-        places.push((measured.hook, measured.fabric));
+        networks.push((measured.hook, measured.fabric));
         progress.end(&format!(
             "{} requests/s, p50 {} us, p99 {} us, {} us CPU per request",
             grouped(measured.run.throughput_rps),
@@ -45,12 +45,12 @@ fn measure(plan: &[Spec], stop: &Stop, progress: &mut Progress) -> Result<Result
         problems.extend(measured.problems.iter().map(|problem| format!("{spec}: {problem}")));
         runs.push(measured.run);
     }
-    let host = bench::host(places.iter().map(|(hook, fabric)| (hook.as_str(), *fabric)));
+    let host = bench::host(networks.iter().map(|(hook, fabric)| (hook.as_str(), *fabric)));
     let report = GroupsReport::new(host, runs);
     Ok(Results::new(report.table().to_string(), &report, problems))
 }
 
-/// All runs, in their order.
+/// Returns all runs in execution order.
 fn plan(args: &GroupsArgs) -> Vec<Spec> {
     let mut plan = Vec::new();
     let (leaders, groups) = (distinct(args.leaders.clone()), distinct(args.groups.clone()));
@@ -58,7 +58,7 @@ fn plan(args: &GroupsArgs) -> Vec<Spec> {
         for &leaders in &leaders {
             for &groups in &groups {
                 let mut backends = distinct(args.backends.clone());
-                // Nobody is always first on a machine that has just rested.
+                // Alternate the order, so that no backend always runs first.
                 if repeat % 2 == 1 {
                     backends.reverse();
                 }
@@ -85,7 +85,7 @@ mod tests {
     use clap::Parser;
 
     #[test]
-    fn backends_are_neighbours_in_turning_order() {
+    fn backends_alternate_order() {
         let line = "paxos-demo groups --groups 1,8 --leaders together,spread --repeat 2";
         let Command::Groups(args) = Cli::parse_from(line.split_whitespace()).command else { panic!() };
         let plan = plan(&args);
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_runs_twice() {
+    fn duplicate_options_run_once() {
         let line = "paxos-demo groups --groups 2,2 --leaders spread,spread --backends udp,udp --repeat 1";
         let Command::Groups(args) = Cli::parse_from(line.split_whitespace()).command else { panic!() };
         assert_eq!(plan(&args).len(), 1);

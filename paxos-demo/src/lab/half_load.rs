@@ -1,7 +1,7 @@
-//! Half of what some clients can have answered, in an open loop: the load under which `rejoin` and `regroup` disturb a group.
+//! An open-loop load at half of a group's closed-loop throughput, used by `rejoin` and `regroup`.
 //!
-//! Requests arrive as many at a time as there are clients, as they do in the closed loop that found the full rate. One by one, half as
-//! many would take more CPU than all of them did.
+//! Requests arrive in bursts of one per client, as in the closed loop. Sent one by one, half the requests
+//! would cost more CPU than the full load did.
 
 use std::time::Duration;
 
@@ -15,15 +15,15 @@ use super::cluster::Cluster;
 use super::workload::{Load, Outcome};
 use crate::cli::stop::Stop;
 
-/// Requests that can be under way.
+/// The maximum number of requests in flight.
 const SESSIONS: usize = 512;
 /// Limits the sessions for large values, because each session adds its keys to the state.
 const IN_FLIGHT_BYTES: usize = 1 << 20;
-/// Between two looks at the replicas, and how long each waits for them.
-const LOOK: Duration = Duration::from_millis(100);
+/// The interval between status polls, and their timeout.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Enough to know the full rate.
-const FULL_MAX: Duration = Duration::from_secs(10);
+/// The maximum duration of the closed-loop measurement.
+const CALIBRATION_MAX: Duration = Duration::from_secs(10);
 
 pub(super) struct HalfLoad<'a> {
     load: Load,
@@ -31,38 +31,38 @@ pub(super) struct HalfLoad<'a> {
     progress: &'a mut Progress,
 }
 
-/// A time in which requests are recorded.
+/// A measurement window.
 pub(super) struct Window<'a, 'b> {
-    watch: &'a mut Watch<'b>,
+    monitor: &'a mut Watch<'b>,
 }
 
 impl<'a> HalfLoad<'a> {
-    /// Measures the full rate of a group, for so long at most.
-    pub fn find(
+    /// Measures the group's closed-loop throughput, for at most `duration`.
+    pub fn calibrate(
         cluster: &mut Cluster,
         closed: Load,
-        length: Duration,
+        duration: Duration,
         stop: &'a Stop,
         progress: &'a mut Progress,
     ) -> Result<Self, BenchError> {
         let load = Load { together: closed.clients, ..closed };
         let mut half = Self { load, stop, progress };
-        let full = half.undisturbed(cluster, length.min(FULL_MAX))?;
+        let full = half.undisturbed(cluster, duration.min(CALIBRATION_MAX))?;
         let rate = Some(full.rate().max(1.0) / 2.0);
         let clients = SESSIONS.min(IN_FLIGHT_BYTES / load.payload_bytes.max(1)).max(load.clients);
         Ok(Self { load: Load { clients, rate, ..load }, ..half })
     }
 
-    /// Requests a second.
+    /// Returns the rate in requests per second.
     pub fn rate(&self) -> f64 {
         self.load.rate.unwrap_or_default()
     }
 
-    pub fn undisturbed(&mut self, cluster: &mut Cluster, length: Duration) -> Result<Outcome, BenchError> {
-        Ok(self.during(cluster, |window| window.until(length))?.1)
+    pub fn undisturbed(&mut self, cluster: &mut Cluster, duration: Duration) -> Result<Outcome, BenchError> {
+        Ok(self.during(cluster, |window| window.until(duration))?.1)
     }
 
-    /// Loads a group while `work` goes on.
+    /// Loads a group until `work` returns.
     pub fn during<T>(
         &mut self,
         cluster: &mut Cluster,
@@ -70,33 +70,33 @@ impl<'a> HalfLoad<'a> {
     ) -> Result<(T, Outcome), BenchError> {
         let Self { load, stop, .. } = *self;
         self.progress.begin(if load.rate.is_some() { "half the rate" } else { "full rate" });
-        let (found, mut outcomes) =
-            under_load(std::slice::from_mut(cluster), load, stop, self.progress, |watch| {
-                watch.warm_up()?;
-                watch.begin(Duration::from_secs(5));
-                work(&mut Window { watch })
+        let (result, mut outcomes) =
+            under_load(std::slice::from_mut(cluster), load, stop, self.progress, |monitor| {
+                monitor.warm_up()?;
+                monitor.begin(Duration::from_secs(5));
+                work(&mut Window { monitor })
             })?;
         let outcome = outcomes.remove(0);
         self.progress.end(&format!("{} requests", grouped(outcome.requests as f64)));
-        Ok((found, outcome))
+        Ok((result, outcome))
     }
 }
 
 impl Window<'_, '_> {
-    /// Waits a moment, and asks how the replicas are. Every window has these questions, so all pay the same for them.
-    pub fn look(&mut self) -> Result<Vec<Option<NodeStatus>>, BenchError> {
-        self.watch.until(self.watch.passed() + LOOK)?;
-        Ok(self.watch.clusters()[0].statuses(LOOK)?)
+    /// Waits one interval and returns the replicas' statuses. Every window polls, so the overhead is equal in all.
+    pub fn poll(&mut self) -> Result<Vec<Option<NodeStatus>>, BenchError> {
+        self.monitor.until(self.monitor.elapsed() + POLL_INTERVAL)?;
+        Ok(self.monitor.clusters()[0].statuses(POLL_INTERVAL)?)
     }
 
-    pub fn watch(&self) -> &Watch<'_> {
-        self.watch
+    pub fn monitor(&self) -> &Watch<'_> {
+        self.monitor
     }
 
-    /// Looks until so much of the window has passed.
-    pub fn until(&mut self, passed: Duration) -> Result<(), BenchError> {
-        while self.watch.passed() < passed {
-            self.look()?;
+    /// Polls until the window has lasted for `target`.
+    pub fn until(&mut self, target: Duration) -> Result<(), BenchError> {
+        while self.monitor.elapsed() < target {
+            self.poll()?;
         }
         Ok(())
     }

@@ -1,20 +1,20 @@
 //! CPU time from `/proc`: of the whole machine, and of one process.
 //!
-//! The kernel fast path runs in softirq context, on the account of whoever was interrupted or sent the
-//! packet. So the figure to compare is the busy time of the whole machine; process times only say where it went.
+//! The kernel fast path runs in softirq context, and is charged to the interrupted or sending process. Only
+//! the busy time of the whole machine is therefore comparable; process times merely show its distribution.
 
 use std::io;
 use std::time::Duration;
 
-/// Busy time of all CPUs together since boot: user, nice, system, irq and softirq. Idle, iowait and time
-/// stolen by the hypervisor are not ours; guest time is part of user already.
+/// Busy time of all CPUs since boot: user, nice, system, irq and softirq. It excludes idle, iowait and steal
+/// time. Guest time is already part of user time.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct MachineCpu {
     busy_ticks: u64,
 }
 
 impl MachineCpu {
-    /// Reads it now.
+    /// Reads `/proc/stat`.
     pub fn now() -> io::Result<Self> {
         Self::parse(&std::fs::read_to_string("/proc/stat")?)
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "/proc/stat has no 'cpu' line"))
@@ -27,7 +27,7 @@ impl MachineCpu {
         Some(Self { busy_ticks: user + nice + system + irq + softirq })
     }
 
-    /// Busy time between `earlier` and this reading.
+    /// Returns the busy time between `earlier` and this reading.
     pub fn since(self, earlier: Self) -> Duration {
         ticks(self.busy_ticks.saturating_sub(earlier.busy_ticks))
     }
@@ -36,19 +36,19 @@ impl MachineCpu {
 /// CPU time of one process with all its threads, in steps of a clock tick (10 ms).
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProcessCpu {
-    /// In user space.
+    /// Time in user space.
     pub user: Duration,
-    /// In the kernel on its behalf, and on its account.
+    /// Time in the kernel.
     pub system: Duration,
 }
 
 impl ProcessCpu {
-    /// Both together.
+    /// Returns user plus system time.
     pub fn total(self) -> Duration {
         self.user + self.system
     }
 
-    /// Between `earlier` and this reading.
+    /// Returns the time used between `earlier` and this reading.
     #[must_use]
     pub fn since(self, earlier: Self) -> Self {
         Self {
@@ -58,7 +58,7 @@ impl ProcessCpu {
     }
 }
 
-/// CPU time of a process so far.
+/// Returns the CPU time that a process has used.
 pub fn process_cpu(pid: u32) -> io::Result<ProcessCpu> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     parse_process(&stat)
@@ -66,7 +66,7 @@ pub fn process_cpu(pid: u32) -> io::Result<ProcessCpu> {
 }
 
 fn parse_process(stat: &str) -> Option<ProcessCpu> {
-    // The name in parentheses may hold anything, blanks and parentheses too: fields count from the last ')'.
+    // The process name may contain spaces and parentheses, so count fields from the last ')'.
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_ascii_whitespace().skip(11);
     let mut time = || Some(ticks(fields.next()?.parse().ok()?));
@@ -80,18 +80,18 @@ fn ticks(count: u64) -> Duration {
     Duration::from_nanos(count.saturating_mul(1_000_000_000 / hz))
 }
 
-/// CPUs of this machine that the process may use.
+/// Returns the number of CPUs that the process may use.
 pub fn cpus() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Release of the running kernel, for reports: only its number.
+/// Returns the version number of the running kernel.
 pub fn kernel_release() -> String {
     std::fs::read_to_string("/proc/sys/kernel/osrelease")
         .map_or_else(|_| "unknown".to_owned(), |text| version(text.trim()).to_owned())
 }
 
-/// The number in a kernel's release; what follows names who built it.
+/// Strips the vendor suffix from a kernel release.
 fn version(release: &str) -> &str {
     let end = release.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(release.len());
     let number = release[..end].trim_end_matches('.');
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn busy_counts_neither_idle_nor_stolen_nor_guest_time_twice() {
+    fn busy_time_excludes_idle_steal_and_guest() {
         let stat = "cpu  100 20 30 4000 500 6 7 80 9 1\ncpu0 1 1 1 1 1 1 1 1 1 1\n";
         assert_eq!(MachineCpu::parse(stat), Some(MachineCpu { busy_ticks: 100 + 20 + 30 + 6 + 7 }));
         assert_eq!(MachineCpu::parse("intr 1 2 3\n"), None);
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kernel_is_its_number() {
+    fn kernel_version_drops_suffix() {
         for (release, number) in
             [("6.18.44", "6.18.44"), ("6.18.44-1-amd64", "6.18.44"), ("6.18.0+deb13", "6.18.0")]
         {
@@ -119,7 +119,7 @@ mod tests {
         }
         assert_eq!(version("unknown"), "unknown");
         let release = kernel_release();
-        assert_eq!(release, version(&release), "reports carry no more");
+        assert_eq!(release, version(&release), "the release has no suffix");
     }
 
     #[test]
@@ -130,16 +130,16 @@ mod tests {
     }
 
     #[test]
-    fn process_times_are_found_behind_any_name() {
+    fn process_name_may_contain_parentheses() {
         let stat = "42 (a) b) (c) S 1 2 3 4 5 6 7 8 9 10 150 50 0 0 20 0 1 0 99 0 0";
         assert_eq!(parse_process(stat), Some(ProcessCpu { user: ticks(150), system: ticks(50) }));
         assert_eq!(parse_process("42 (short) S 1"), None);
     }
 
     #[test]
-    fn this_process_burns_cpu_time_that_the_machine_shows_too() {
+    fn busy_loop_advances_process_and_machine_time() {
         let (machine, own) = (MachineCpu::now().unwrap(), process_cpu(std::process::id()).unwrap());
-        // Until the accounts moved; a hang here is the failure.
+        // This loops forever if the CPU time does not advance.
         while process_cpu(std::process::id()).unwrap().since(own).total() < Duration::from_millis(50) {
             std::hint::black_box((0..1000u64).sum::<u64>());
         }

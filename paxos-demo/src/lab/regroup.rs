@@ -1,5 +1,7 @@
-//! `paxos-demo regroup`: what clients notice while three voters become five, and then three without the one that led. A group that
-//! always had five gets the same load in turns with it.
+//! The `regroup` command: measures client latency while a group grows from three voters to five, and shrinks
+//! to three without its leader.
+//!
+//! The baseline is a group with five fixed voters, which gets the same load in alternating windows.
 
 use std::io;
 use std::time::Duration;
@@ -19,44 +21,46 @@ use crate::lab::runner::{self, Results};
 use crate::status::RoleName;
 
 const MEMBERS: usize = 5;
-const WITHOUT_VOTE: usize = 2;
-/// A change that needs longer does not happen.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LEARNERS: usize = 2;
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn failed(source: impl std::error::Error + Send + Sync + 'static) -> BenchError {
     BenchError::System { action: "change the voters", source: io::Error::other(source) }
 }
 
-/// Runs it and returns the exit code.
+/// Runs the measurement and returns the exit code.
 pub fn run(args: &RegroupArgs, stop: &Stop) -> Result<u8, BenchError> {
     runner::run(1 + 2 * usize::from(args.repeat), None, |progress| measure(args, stop, progress))
 }
 
 fn measure(args: &RegroupArgs, stop: &Stop, progress: &mut Progress) -> Result<Results, BenchError> {
     let spec = Spec::of(MEMBERS, &args.group).map_err(BenchError::system("locate this executable"))?;
-    let mut changing = Cluster::start(Spec { observers: WITHOUT_VOTE, ..spec.clone() }, stop)?;
+    let mut changing = Cluster::start(Spec { observers: LEARNERS, ..spec.clone() }, stop)?;
     let mut steady = Cluster::start(spec, stop)?;
     let config = changing.config();
     let members = match changing.fabric() {
         Some(fabric) => fabric.host(0).netns().run(|| Membership::connect(config)).map_err(failed)?,
         None => Membership::connect(config),
     };
-    let mut members = members.map_err(failed)?.timeout(PATIENCE);
+    let mut members = members.map_err(failed)?.timeout(CHANGE_TIMEOUT);
 
-    let length = Duration::from_secs_f64(args.seconds);
-    let mut half = HalfLoad::find(&mut steady, Load::closed(args.clients, 64), length, stop, progress)?;
+    let duration = Duration::from_secs_f64(args.seconds);
+    let mut half_load =
+        HalfLoad::calibrate(&mut steady, Load::closed(args.clients, 64), duration, stop, progress)?;
     let (mut pairs, mut errors) = (Vec::new(), 0);
     for _ in 0..args.repeat {
-        let calm = half.undisturbed(&mut steady, length)?;
-        let ((), changed) = half.during(&mut changing, |window| change(&mut members, window, length))?;
-        errors += calm.errors + changed.errors;
-        pairs.push([calm, changed].map(|outcome| Latency::of(&outcome.latency)));
+        let baseline = half_load.undisturbed(&mut steady, duration)?;
+        let ((), changed) =
+            half_load.during(&mut changing, |window| change(&mut members, window, duration))?;
+        errors += baseline.errors + changed.errors;
+        pairs.push([baseline, changed].map(|outcome| Latency::of(&outcome.latency)));
     }
-    let rate = grouped(half.rate());
+    let rate = grouped(half_load.rate());
 
-    let ratio = |[calm, changed]: &[Latency; 2]| changed.p99 / calm.p99.max(0.1);
-    let row = |pair @ [calm, changed]: &[Latency; 2]| {
-        let times = [calm.p50, changed.p50, calm.max, changed.max, calm.p99, changed.p99].map(short);
+    let ratio = |[baseline, changed]: &[Latency; 2]| changed.p99 / baseline.p99.max(0.1);
+    let row = |pair @ [baseline, changed]: &[Latency; 2]| {
+        let times =
+            [baseline.p50, changed.p50, baseline.max, changed.max, baseline.p99, changed.p99].map(short);
         times.into_iter().chain([format!("x{:.2}", ratio(pair))]).collect()
     };
     let header =
@@ -70,20 +74,24 @@ fn measure(args: &RegroupArgs, stop: &Stop, progress: &mut Progress) -> Result<R
     Ok(Results { text, errors: runner::bad_responses(errors), ..Results::default() })
 }
 
-/// The four changes, spread over a window.
-fn change(members: &mut Membership, window: &mut Window<'_, '_>, length: Duration) -> Result<(), BenchError> {
+/// Promotes two learners and demotes two voters, spread evenly over the window.
+fn change(
+    members: &mut Membership,
+    window: &mut Window<'_, '_>,
+    duration: Duration,
+) -> Result<(), BenchError> {
     let list = members.list().map_err(failed)?;
-    let (mut voters, newcomers): (Vec<usize>, _) = (0..MEMBERS).partition(|id| list[*id].votes);
-    let statuses = window.look()?;
+    let (mut voters, learners): (Vec<usize>, _) = (0..MEMBERS).partition(|id| list[*id].votes);
+    let statuses = window.poll()?;
     voters.sort_by_key(|id| {
         statuses[*id].as_ref().is_none_or(|status| status.replica.role != RoleName::Leader)
     });
-    // A follower, then the leader.
+    // Demote a follower first, then the leader.
     voters.swap(0, 1);
-    for (step, id) in (1..=4).zip(newcomers.iter().chain(&voters)) {
-        let change = if newcomers.contains(id) { members.add(*id) } else { members.remove(*id) };
+    for (step, id) in (1..=4).zip(learners.iter().chain(&voters)) {
+        let change = if learners.contains(id) { members.promote(*id) } else { members.demote(*id) };
         change.map_err(failed)?;
-        window.until(length * step / 4)?;
+        window.until(duration * step / 4)?;
     }
     Ok(())
 }

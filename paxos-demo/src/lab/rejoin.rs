@@ -1,4 +1,4 @@
-//! `paxos-demo rejoin`: what clients notice while a replica that lost its memory fetches the state.
+//! The `rejoin` command: measures client latency while a restarted replica fetches the state.
 
 use std::time::{Duration, Instant};
 
@@ -26,19 +26,17 @@ use electrode_replica::node::config::Durability;
 use electrode_replica::node::process::NodeStatus;
 use electrode_replica::node::status_client::leader;
 
-/// Bytes of a value of the state.
+/// The size of the values that fill the store.
 const VALUE_BYTES: usize = 1000;
-/// Values written at once.
-const AT_ONCE: u64 = 900;
-/// A replica that needs longer does not come back.
-const PATIENCE: Duration = Duration::from_secs(600);
+const KEYS_PER_WRITE: u64 = 900;
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often the status of an idle group is polled.
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// `rejoin --json`.
+/// The report of `rejoin --json`.
 #[derive(Clone, Debug, Serialize)]
 pub struct RejoinReport {
-    /// 1.
+    /// The format version, 1.
     pub schema: u32,
     /// Kernel release.
     pub kernel: String,
@@ -48,36 +46,36 @@ pub struct RejoinReport {
     pub backend: String,
     /// Members of the group.
     pub replicas: usize,
-    /// Clients.
+    /// The number of clients.
     pub clients: usize,
     /// Size of the state.
     pub state_mb: u64,
-    /// Requests a second in the open loops: half of what the clients reached in a closed one.
+    /// The open-loop rate in requests per second: half of the closed-loop throughput.
     pub rate_rps: f64,
-    /// One each time.
+    /// One entry per repetition.
     pub rejoins: Vec<Rejoin>,
 }
 
-/// One replica that came back.
+/// The measurements of one restart.
 #[derive(Clone, Debug, Serialize)]
 pub struct Rejoin {
-    /// Of requests while all were there.
+    /// The latency with all replicas up.
     pub before_us: Latency,
-    /// Of requests while it fetched the state.
+    /// The latency during the state transfer.
     pub meanwhile_us: Latency,
-    /// The median of each second's 99th percentile, before and meanwhile; 0 without a whole second.
+    /// The median of the per-second 99th percentiles, before and during the transfer. 0 for a window under one second.
     pub usual_p99_us: [f64; 2],
-    /// Each second's 99th percentile, before and meanwhile.
+    /// The per-second 99th percentiles, before and during the transfer.
     pub p99_by_second_us: [Vec<f64>; 2],
-    /// From its start until it had everything.
+    /// The time from the restart until the replica caught up.
     pub seconds: f64,
-    /// Resident memory of the leader when it began, and the most since.
+    /// The leader's resident memory at the start of the transfer, and its peak.
     pub leader_mb: (u64, u64),
-    /// Wrong or missing answers.
+    /// Wrong or missing responses.
     pub errors: u64,
 }
 
-/// Runs it and returns the exit code.
+/// Runs the measurement and returns the exit code.
 pub fn run(args: &RejoinArgs, stop: &Stop) -> Result<u8, BenchError> {
     run_with(args, &RejoinOptions::default(), stop)
 }
@@ -104,13 +102,13 @@ fn measure(
     // Filling is not measured, and would take long on slow links.
     cluster.emulate(&testbed.links)?;
 
-    let length = Duration::from_secs_f64(args.seconds);
+    let duration = Duration::from_secs_f64(args.seconds);
     let load = Load::closed(args.clients, options.payload_bytes.unwrap_or(64) as usize);
-    let mut half = HalfLoad::find(&mut cluster, load, length, stop, progress)?;
+    let mut half_load = HalfLoad::calibrate(&mut cluster, load, duration, stop, progress)?;
 
     let (mut rejoins, mut traffic) = (Vec::new(), Vec::new());
     for _ in 0..args.repeat {
-        let before = half.undisturbed(&mut cluster, length)?;
+        let before = half_load.undisturbed(&mut cluster, duration)?;
         let (id, keys) = follower(&cluster)?;
         // The keys beyond those of `fill` belong to the clients.
         let filled = args.state_mb * 1_000_000;
@@ -124,17 +122,21 @@ fn measure(
         let sent_before = bytes_sent(&cluster)?.unwrap_or_default();
         let started = Instant::now();
         cluster.restart(id)?;
-        let (((seconds, leader_mb), sent, written), meanwhile) = if options.idle {
-            let returned = await_return(id, started, || {
-                stop.pause(POLL)?;
+        let (((seconds, leader_mb), sent, written), during) = if options.idle {
+            let caught_up = await_catch_up(id, started, || {
+                stop.pause(POLL_INTERVAL)?;
                 cluster.check_alive()?;
-                Ok(cluster.statuses(POLL)?)
+                Ok(cluster.statuses(POLL_INTERVAL)?)
             })?;
-            ((returned, bytes_sent(&cluster)?, 0), Outcome::default())
+            ((caught_up, bytes_sent(&cluster)?, 0), Outcome::default())
         } else {
-            half.during(&mut cluster, |window| {
-                let returned = await_return(id, started, || window.look())?;
-                Ok((returned, bytes_sent(&window.watch().clusters()[0])?, window.watch().written_bytes()))
+            half_load.during(&mut cluster, |window| {
+                let caught_up = await_catch_up(id, started, || window.poll())?;
+                Ok((
+                    caught_up,
+                    bytes_sent(&window.monitor().clusters()[0])?,
+                    window.monitor().written_bytes(),
+                ))
             })?
         };
         // A follower that kept its log fetches only the new writes.
@@ -147,17 +149,17 @@ fn measure(
         ));
         rejoins.push(Rejoin {
             before_us: Latency::of(&before.latency),
-            meanwhile_us: Latency::of(&meanwhile.latency),
-            usual_p99_us: [&before, &meanwhile]
+            meanwhile_us: Latency::of(&during.latency),
+            usual_p99_us: [&before, &during]
                 .map(|window| round(median(&window.p99_by_second).unwrap_or_default() / 1e3, 1)),
-            p99_by_second_us: [&before, &meanwhile]
+            p99_by_second_us: [&before, &during]
                 .map(|window| window.p99_by_second.iter().map(|ns| round(ns / 1e3, 0)).collect()),
             seconds: round(seconds, 2),
             leader_mb,
-            errors: before.errors + meanwhile.errors,
+            errors: before.errors + during.errors,
         });
     }
-    let rate = half.rate();
+    let rate = half_load.rate();
 
     let statuses = cluster.statuses(Duration::from_secs(2))?;
     let report = RejoinReport {
@@ -186,14 +188,14 @@ fn measure(
     Ok(Results::new(text, &json, runner::bad_responses(errors)))
 }
 
-/// Writes so many MB.
+/// Fills the store with `state_mb` MB of values.
 fn fill(cluster: &Cluster, state_mb: u64, stop: &Stop) -> Result<(), BenchError> {
     let system = BenchError::system("fill the store");
     let mut client = cluster.client()?;
     let keys = state_mb * 1_000_000 / VALUE_BYTES as u64;
     let mut command = Vec::new();
-    for first in (0..keys).step_by(AT_ONCE as usize) {
-        let pairs: Vec<[Vec<u8>; 2]> = (first..keys.min(first + AT_ONCE))
+    for first in (0..keys).step_by(KEYS_PER_WRITE as usize) {
+        let pairs: Vec<[Vec<u8>; 2]> = (first..keys.min(first + KEYS_PER_WRITE))
             .map(|key| [format!("state-{key}").into_bytes(), key.to_le_bytes().repeat(VALUE_BYTES / 8)])
             .collect();
         let strings: Vec<&[u8]> = pairs.iter().flatten().map(Vec::as_slice).collect();
@@ -217,7 +219,7 @@ fn follower(cluster: &Cluster) -> Result<(usize, u64), BenchError> {
         .ok_or(BenchError::System { action: "find a follower", source })
 }
 
-/// What a leader had committed at the previous poll. Under load, even a healthy follower trails the current commit number.
+/// The leader's commit number at the previous poll. Under load, even a healthy follower trails the current one.
 #[derive(Default)]
 struct CatchUpTarget(Option<u64>);
 
@@ -229,8 +231,8 @@ impl CatchUpTarget {
     }
 }
 
-/// Seconds until a replica has everything, and the memory of the leader meanwhile.
-fn await_return(
+/// Waits until a replica has caught up. Returns the seconds taken, and the leader's initial and peak memory.
+fn await_catch_up(
     id: usize,
     started: Instant,
     mut poll: impl FnMut() -> Result<Vec<Option<NodeStatus>>, BenchError>,
@@ -244,15 +246,15 @@ fn await_return(
         let statuses = poll()?;
         for leader in statuses.iter().flatten().filter(|status| status.replica.role == RoleName::Leader) {
             let now = resident(leader)?;
-            let (first, most) = memory.unwrap_or((now, now));
-            memory = Some((first, most.max(now)));
+            let (first, peak) = memory.unwrap_or((now, now));
+            memory = Some((first, peak.max(now)));
         }
         let follower = statuses[id].as_ref().filter(|status| status.replica.role == RoleName::Follower);
         let commit = leader(&statuses).map(|leader| leader.commit.0);
         if target.is_reached(follower.map(|status| status.replica.applied.0), commit) {
             return Ok((started.elapsed().as_secs_f64(), memory.unwrap_or_default()));
         }
-        if started.elapsed() > PATIENCE {
+        if started.elapsed() > CATCH_UP_TIMEOUT {
             return Err(system("wait for the replica")(std::io::ErrorKind::TimedOut.into()));
         }
     }
@@ -323,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_follower_must_apply_what_was_committed_at_the_previous_poll() {
+    fn follower_must_reach_previous_commit() {
         let mut target = CatchUpTarget::default();
         assert!(!target.is_reached(None, Some(10)));
         assert!(!target.is_reached(Some(9), None));

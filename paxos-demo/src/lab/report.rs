@@ -1,4 +1,4 @@
-//! `bench --json`: the schema, and the summary computed from the runs. No I/O.
+//! The schema of `bench --json`, and the summary computed from its runs.
 //!
 //! A noisy machine changes from minute to minute, so backends are never compared by their averages: each
 //! repeat of a configuration runs them back to back, and the summary is the median of the ratios of these pairs.
@@ -22,12 +22,12 @@ pub const SCHEMA: u32 = 1;
 /// The backend that the others are compared with.
 pub const BASELINE: &str = "udp";
 
-/// A whole report.
+/// A benchmark report.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Report {
     /// [`SCHEMA`].
     pub schema: u32,
-    /// Where it was measured.
+    /// The machine.
     pub host: Host,
     /// Every run, in the order in which they ran.
     pub runs: Vec<Run>,
@@ -35,22 +35,22 @@ pub struct Report {
     pub summary: Vec<Summary>,
 }
 
-/// Where a report was measured.
+/// The machine on which a report was measured.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Host {
-    /// Kernel release, only its number.
+    /// The kernel's version number.
     pub kernel: String,
     /// CPUs of the machine.
     pub cpus: usize,
     /// Ingress hook of the eBPF runs; empty if there were none.
     pub hook: String,
-    /// What carries the packets: `bridge` or `loopback`.
+    /// The network: `bridge` or `loopback`.
     pub fabric: String,
-    /// Commit that was measured, `-dirty` behind it if the tree had changes; empty if unknown.
+    /// The measured commit, with the suffix `-dirty` if the tree had changes. Empty if unknown.
     pub commit: String,
 }
 
-/// Requests in a Prepare: 1 or "auto".
+/// Requests per Prepare: 1 or "auto".
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Batch(pub Batching);
 
@@ -94,50 +94,50 @@ impl<'de> Deserialize<'de> for Batch {
     }
 }
 
-/// What makes two runs comparable.
+/// The parameters that comparable runs share.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Setting {
     /// Members of the group.
     pub replicas: usize,
-    /// Client sessions, each with one request under way at most.
+    /// Client sessions, each with at most one request in flight.
     pub clients: usize,
-    /// Requests that arrive in a second, whatever becomes of earlier ones; none: a closed loop.
+    /// The open-loop arrival rate per second, or `None` for a closed loop.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_rps: Option<u32>,
     /// Size of the values.
     pub payload_bytes: usize,
-    /// Requests in a Prepare.
+    /// Requests per Prepare.
     pub batch: Batch,
-    /// What an acknowledgement promised.
+    /// The durability mode.
     pub durability: Durability,
-    /// The members had keys.
+    /// Whether messages were authenticated.
     #[serde(default)]
     pub authentication: bool,
     /// Slots of a replica's log.
     #[serde(default = "log_slots_default")]
     pub log_slots: u32,
-    /// Of jumbo frames between replicas; none: 1500.
+    /// The MTU between replicas, or `None` for 1500.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mtu: Option<u32>,
-    /// Of a hundred requests so many read; none: one in eight, and some delete.
+    /// The percentage of reads. `None` is the default mix, with one read in eight and some deletes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reads: Option<u8>,
-    /// None: four for each client, in turns.
+    /// The key set. `None` is four keys per client, used round-robin.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keys: Option<super::workload::Keys>,
-    /// Reads took a round each.
+    /// Whether read leases were disabled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_leases: bool,
-    /// The leader's kernel answered none.
+    /// Whether the kernel read cache was disabled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_kernel_reads: bool,
-    /// The leader sent on two threads.
+    /// Whether the leader had a separate TX thread.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub two_threads: bool,
-    /// Each request was a packet of its own, as those of clients with a socket each.
+    /// Whether each request was sent as its own packet, without GSO.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub apart: bool,
-    /// Threads that shared the clients; none: one.
+    /// The number of generator threads, or `None` for one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generators: Option<u8>,
 }
@@ -172,7 +172,7 @@ impl Setting {
     }
 }
 
-/// An MTU as a [`Setting`] has it.
+/// Converts an MTU to [`Setting::mtu`].
 pub fn jumbo(mtu: u32) -> Option<u32> {
     (mtu != MTU_DEFAULT).then_some(mtu)
 }
@@ -232,44 +232,44 @@ pub struct Run {
     /// Ingress hook that was used; empty on the UDP backends.
     #[serde(default)]
     pub hook: String,
-    /// What makes runs comparable.
+    /// The run's parameters.
     #[serde(flatten)]
     pub setting: Setting,
-    /// Number of the repeat, from 0: runs of one repeat were interleaved.
+    /// Index of the repeat, from 0. The runs of one repeat were interleaved.
     pub repeat: usize,
-    /// Length of the measured window.
+    /// Duration of the measurement window.
     pub seconds: f64,
-    /// Requests answered within it.
+    /// Requests completed within the window.
     pub requests: u64,
-    /// Wrong or missing answers.
+    /// Wrong or missing responses.
     pub errors: u64,
-    /// Requests sent again because no answer came in time.
+    /// Requests retransmitted after a timeout.
     #[serde(default)]
     pub retries: u64,
-    /// Requests a second.
+    /// Requests per second.
     pub throughput_rps: f64,
-    /// Time until the answer: in a closed loop from the first send, in an open one from when the request was to arrive.
-    /// Requests without an answer at the end of the window count as [`crate::lab::workload::Outcome::latency`] says.
+    /// The latency, from the first send in a closed loop and from the scheduled arrival in an open loop. See
+    /// [`crate::lab::workload::Outcome::latency`] for requests that are still pending when the window ends.
     pub latency_us: Latency,
-    /// Busy time of the whole machine over the requests.
+    /// Busy time of the whole machine per request.
     pub cpu_us_per_request: f64,
-    /// CPU time of the leader's process over the requests.
+    /// CPU time of the leader's process per request.
     #[serde(default)]
     pub leader_cpu_us_per_request: f64,
-    /// Of that, what it spent in user space.
+    /// The user-space part of the leader's CPU time.
     #[serde(default)]
     pub leader_user_us_per_request: f64,
-    /// Mean CPU time of a follower's process over the requests.
+    /// Mean CPU time of a follower's process per request.
     #[serde(default)]
     pub follower_cpu_us_per_request: f64,
-    /// System calls of the leader over the requests.
+    /// System calls of the leader per request.
     pub leader_syscalls_per_request: f64,
-    /// Mean system calls of a follower over the requests.
+    /// Mean system calls of a follower per request.
     pub follower_syscalls_per_request: f64,
 }
 
 impl Run {
-    /// What the clients measured against the backend of `node`, without CPU costs.
+    /// Returns the clients' measurements against the backend of `node`, without CPU costs.
     pub(super) fn of(outcome: &Outcome, node: &Node, offloads: OffloadChoice) -> Self {
         let ebpf = node.backend == BackendChoice::Ebpf.as_str();
         Self {
@@ -292,18 +292,18 @@ impl Run {
 pub struct Latency {
     /// Median.
     pub p50: f64,
-    /// 90 of 100 are faster.
+    /// 90th percentile.
     pub p90: f64,
-    /// 99 of 100 are faster.
+    /// 99th percentile.
     pub p99: f64,
-    /// 999 of 1000 are faster.
+    /// 99.9th percentile.
     pub p999: f64,
-    /// The slowest.
+    /// Maximum.
     pub max: f64,
 }
 
 impl Latency {
-    /// Percentiles of a histogram of nanoseconds.
+    /// Computes the percentiles of a histogram of nanoseconds.
     pub fn of(nanoseconds: &Histogram<u64>) -> Self {
         let at = |q: f64| round(nanoseconds.value_at_quantile(q) as f64 / 1000.0, 1);
         Self {
@@ -317,13 +317,13 @@ impl Latency {
 }
 
 impl Report {
-    /// A report of these runs.
+    /// Creates a report and computes its summary.
     pub fn new(host: Host, runs: Vec<Run>) -> Self {
         let summary = summarise(&runs);
         Self { schema: SCHEMA, host, runs, summary }
     }
 
-    /// What [`Report::to_json`] wrote, or what is wrong with it.
+    /// Parses the output of [`Report::to_json`].
     pub fn from_json(text: &str) -> Result<Self, String> {
         let report: Self = serde_json::from_str(text)
             .map_err(|e| format!("not a `bench --json` or `load --json` report: {e}"))?;
@@ -333,12 +333,12 @@ impl Report {
         }
     }
 
-    /// Wrong or missing answers of all runs.
+    /// Returns the number of wrong or missing responses in all runs.
     pub fn errors(&self) -> u64 {
         self.runs.iter().map(|run| run.errors).sum()
     }
 
-    /// The file's text: a line for each run and each ratio, so that what changes between reports is readable.
+    /// Serialises the report with one line per run and per ratio, which keeps diffs readable.
     pub fn to_json(&self) -> String {
         self.to_json_with(&[])
     }
@@ -363,12 +363,12 @@ fn lines(values: &[impl Serialize]) -> String {
     values.iter().map(|value| format!("\n{}", json(value))).collect::<Vec<_>>().join(",")
 }
 
-/// The median; none of no values, or if one is not finite (a ratio to zero says nothing).
+/// Returns the median, or `None` if `values` is empty or one is not finite.
 pub fn median(values: &[f64]) -> Option<f64> {
     quantile(values, 0.5)
 }
 
-/// The quantile `q` in 0..=1 by linear interpolation between the closest ranks.
+/// Returns the quantile `q` in 0..=1, by linear interpolation between the closest ranks.
 pub fn quantile(values: &[f64], q: f64) -> Option<f64> {
     if values.is_empty() || values.iter().any(|value| !value.is_finite()) {
         return None;
@@ -380,7 +380,7 @@ pub fn quantile(values: &[f64], q: f64) -> Option<f64> {
     Some(low + (high - low) * rank.fract())
 }
 
-/// Rounded to so many decimals: a report is read by people too.
+/// Rounds to `decimals` decimal places.
 pub fn round(value: f64, decimals: i32) -> f64 {
     let scale = 10f64.powi(decimals);
     (value * scale).round() / scale

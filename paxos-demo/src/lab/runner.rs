@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use super::bench::progress::Progress;
-use super::bench::{BenchError, plot, show};
+use super::bench::{BenchError, plot, print_chart_paths};
 use super::cluster::ClusterError;
 use super::cluster::ready::write_atomically;
 use super::report::Report;
 use crate::cli::{EXIT_DONE, EXIT_FAILED};
 
-/// What a completed scenario reports.
+/// The output of a completed scenario.
 #[derive(Default)]
 pub(super) struct Results {
     pub text: String,
@@ -48,7 +48,7 @@ pub(super) fn write(path: &Path, json: &str) -> Result<(), BenchError> {
         .map_err(|source| BenchError::Write { path: path.to_owned(), source })
 }
 
-/// The error for `count` bad responses, if there were any.
+/// Returns the error for `count` bad responses, if there were any.
 pub(super) fn bad_responses(count: u64) -> Vec<String> {
     Vec::from_iter((count > 0).then(|| format!("{count} responses were wrong or missing")))
 }
@@ -65,7 +65,7 @@ impl Results {
             write(path, &self.json)?;
         }
         if let Some((directory, report)) = &self.plot {
-            show(&plot::draw(std::slice::from_ref(report), directory)?);
+            print_chart_paths(&plot::draw(std::slice::from_ref(report), directory)?);
         }
         Ok(self.verdict())
     }

@@ -1,13 +1,12 @@
-//! `paxos-demo soak`: a group under full load for a long time. Does anything grow, does every packet have its counter,
-//! and is anything left?
+//! The `soak` command: a long load test that checks for resource growth, uncounted packets and incomplete cleanup.
 //!
-//! [`sample`] looks at each process once a second and [`mod@judge`] says whether what it holds grows; [`cut`] reads all
-//! counters at one moment, before and after the load, and [`ledger`] balances them; [`leftovers`] looks at the machine
-//! when all is over.
+//! - [`sample`] reads each process's resource usage once per second, and [`mod@judge`] checks it for growth.
+//! - [`cut`] takes a consistent snapshot of all counters before and after the load, and [`accounting`] balances them.
+//! - [`leftovers`] checks the machine after the cluster has stopped.
 
+pub mod accounting;
 pub mod cut;
-pub mod judge;
-pub mod ledger;
+pub mod leaks;
 pub mod leftovers;
 pub mod sample;
 
@@ -16,11 +15,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+use self::accounting::{Equation, balance};
 use self::cut::Cut;
-use self::judge::{MEMORY_SECONDS_MIN, Series, judge, memory_is_judged};
-use self::ledger::{Equation, balance};
-use self::leftovers::Traces;
-use self::sample::Holding;
+use self::leaks::{MEMORY_SECONDS_MIN, Series, find_leaks, memory_is_judged};
+use self::leftovers::Resources;
+use self::sample::Usage;
 use crate::cli::stop::Stop;
 use crate::cli::{BackendChoice, SoakArgs, Switch};
 use crate::lab::bench::progress::Progress;
@@ -33,58 +32,59 @@ use crate::lab::report::{Host, round};
 use crate::lab::runner::{self, Results};
 use crate::lab::workload::{Load, Outcome};
 
-/// Between two samples; less in a run of a few seconds, or there would be too few to judge.
-const INTERVAL: Duration = Duration::from_secs(1);
-/// Samples of a short run.
+#[doc(hidden)]
+pub use crate::compat::renamed::lab_soak::*;
+
+/// The sampling interval. Short runs sample more often, to get [`SAMPLES_MIN`] samples.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLES_MIN: f64 = 12.0;
-/// Size of the values.
 const PAYLOAD_BYTES: usize = 64;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What one replica held, for the report.
+/// A timestamped sample of one replica's resource usage.
 #[derive(Clone, Debug, Serialize)]
-pub struct Held {
+pub struct Sample {
     /// Seconds since the load began.
     pub seconds: f64,
     #[serde(flatten)]
     #[allow(missing_docs)]
-    pub holding: Holding,
+    pub holding: Usage,
 }
 
-/// `soak --json`.
+/// The report of `soak --json`.
 #[derive(Clone, Debug, Serialize)]
 pub struct SoakReport {
-    /// 1.
+    /// The format version, 1.
     pub schema: u32,
-    /// Where it ran.
+    /// The machine.
     pub host: Host,
     /// The backend in use.
     pub backend: String,
     /// Members of the group.
     pub replicas: usize,
-    /// Clients.
+    /// The number of clients.
     pub clients: usize,
     /// `1` or `auto`.
     pub batch: String,
-    /// The members had keys.
+    /// Whether messages were authenticated.
     pub authentication: bool,
-    /// Length of the load.
+    /// Duration of the load.
     pub seconds: f64,
-    /// Requests answered, all checked.
+    /// Completed requests, all of which were checked.
     pub requests: u64,
-    /// Wrong and missing answers.
+    /// Wrong or missing responses.
     pub errors: u64,
-    /// What each replica held, in the order of the samples; the last was taken when all was quiet again.
-    pub held: Vec<Vec<Held>>,
-    /// The books of the group.
+    /// The samples of each replica, in order. The last one was taken after the load had ended.
+    pub held: Vec<Vec<Sample>>,
+    /// The packet accounting.
     pub equations: Vec<Equation>,
-    /// The load was long enough to say something about memory.
+    /// Whether the run was long enough to check memory growth.
     pub memory_judged: bool,
-    /// What is wrong, in words; nothing if all is well.
+    /// Descriptions of the failed checks.
     pub findings: Vec<String>,
 }
 
-/// Runs it and returns the exit code.
+/// Runs the test and returns the exit code.
 pub fn run(args: &SoakArgs, stop: &Stop) -> Result<u8, BenchError> {
     runner::run(1, args.json.as_deref(), |progress| measure(args, stop, progress))
 }
@@ -94,7 +94,7 @@ fn measure(args: &SoakArgs, stop: &Stop, progress: &mut Progress) -> Result<Resu
     progress.begin(&format!("soak: {} s over {}", args.seconds, spec.backend));
     let report = soak(args, spec, stop, progress)?;
     progress.end(&format!("{} requests, {} findings", report.requests, report.findings.len()));
-    let usage = report.held.iter().enumerate().map(|(id, held)| in_words(id, held));
+    let usage = report.held.iter().enumerate().map(|(id, samples)| describe_usage(id, samples));
     let equation =
         |equation: &Equation| format!("{} {equation}", if equation.holds { "ok   " } else { "WRONG" });
     let lines: Vec<_> = usage.chain(report.equations.iter().map(equation)).collect();
@@ -109,12 +109,12 @@ fn measure(args: &SoakArgs, stop: &Stop, progress: &mut Progress) -> Result<Resu
     Ok(Results { success: Some(success), ..Results::new(lines.join("\n"), &report, report.findings.clone()) })
 }
 
-/// What a replica held after the warm-up and in the end.
-fn in_words(id: usize, held: &[Held]) -> String {
-    let end = held.last().map_or(0.0, |last| last.seconds);
-    let after = held.iter().find(|of| of.seconds > end / 4.0);
-    let of = |held: Option<&Held>| {
-        held.map_or_else(String::new, |Held { holding: h, .. }| {
+/// Describes a replica's resource usage after the warm-up and at the end.
+fn describe_usage(id: usize, samples: &[Sample]) -> String {
+    let end = samples.last().map_or(0.0, |last| last.seconds);
+    let after = samples.iter().find(|sample| sample.seconds > end / 4.0);
+    let describe = |samples: Option<&Sample>| {
+        samples.map_or_else(String::new, |Sample { holding: h, .. }| {
             let (maps, programs, links) = (h.maps.len(), h.programs.len(), h.links.len());
             format!(
                 "{} KiB, {} descriptors, {} threads, BPF: {maps} maps, {programs} programs, {links} links",
@@ -122,10 +122,10 @@ fn in_words(id: usize, held: &[Held]) -> String {
             )
         })
     };
-    format!("replica {id}: after the warm-up {}; at the end {}", of(after), of(held.last()))
+    format!("replica {id}: after the warm-up {}; at the end {}", describe(after), describe(samples.last()))
 }
 
-/// The group that `args` ask for.
+/// Returns the cluster parameters for `args`.
 pub fn spec(args: &SoakArgs) -> io::Result<Spec> {
     let mut spec = Spec::new(args.replicas)?;
     spec.backend = args.backend.into();
@@ -135,24 +135,24 @@ pub fn spec(args: &SoakArgs) -> io::Result<Spec> {
     Ok(spec)
 }
 
-/// Loads the group of `spec` and judges it.
+/// Starts, loads and checks a group.
 pub fn soak(
     args: &SoakArgs,
     spec: Spec,
     stop: &Stop,
     progress: &mut Progress,
 ) -> Result<SoakReport, BenchError> {
-    let asked = spec.backend;
+    let requested = spec.backend;
     let mut cluster = start(spec, stop)?;
-    let about = backend(&cluster, asked)?;
+    let environment = backend(&cluster, requested)?;
     let before = Cut::take(&cluster, stop)?;
-    let length = Duration::from_secs_f64(args.seconds);
-    let loaded = load(&mut cluster, args.clients, length, stop, progress)?;
-    close(cluster, &before, loaded, about, args, stop)
+    let duration = Duration::from_secs_f64(args.seconds);
+    let loaded = load(&mut cluster, args.clients, duration, stop, progress)?;
+    close(cluster, &before, loaded, environment, args, stop)
 }
 
-/// Judges what was seen under load and what is there now. What cannot be looked at any more is a finding: the samples of
-/// ten minutes are worth more than that.
+/// Checks the samples and the final state, and stops the cluster. A check that cannot run becomes a finding
+/// instead of an error, so that the samples of a long run are not lost.
 pub fn close(
     mut cluster: Cluster,
     before: &Cut,
@@ -167,31 +167,33 @@ pub fn close(
         findings.extend(converge(&cluster, stop)?.err());
         Cut::take(&cluster, stop)
     });
-    let after = seen(after, "cannot complete the packet accounting", &mut findings)?;
+    let after = or_finding(after, "cannot complete the packet accounting", &mut findings)?;
     let equations = after.map_or_else(Vec::new, |after| balance(before, &after));
     let wrong = equations.iter().filter(|equation| !equation.holds);
     findings.extend(wrong.map(|equation| format!("packet counters do not balance: {equation}")));
 
-    let ends = seen(holdings(&cluster), "cannot sample the final resource usage", &mut findings)?;
-    let ends = ends.unwrap_or_default();
-    for (id, (series, end)) in series.iter().zip(&ends).enumerate() {
-        findings.extend(judge(id, series, end));
+    let final_usage =
+        or_finding(current_usage(&cluster), "cannot sample the final resource usage", &mut findings)?;
+    let final_usage = final_usage.unwrap_or_default();
+    for (id, (series, end)) in series.iter().zip(&final_usage).enumerate() {
+        findings.extend(find_leaks(id, series, end));
     }
-    let held = ends.iter().chain(series.iter().flatten().map(|(_, held)| held));
-    let traces = seen(Traces::of(&cluster, held), "cannot list the cluster's resources", &mut findings)?;
+    let samples = final_usage.iter().chain(series.iter().flatten().map(|(_, samples)| samples));
+    let resources =
+        or_finding(Resources::of(&cluster, samples), "cannot list the cluster's resources", &mut findings)?;
     drop(cluster);
-    if let Some(traces) = traces {
-        let left = traces.left().map_err(BenchError::system("scan for leftover resources"));
-        let left = seen(left, "cannot check the cleanup", &mut findings)?;
-        findings.extend(left.unwrap_or_default());
+    if let Some(resources) = resources {
+        let leftovers = resources.left().map_err(BenchError::system("scan for leftover resources"));
+        let leftovers = or_finding(leftovers, "cannot check the cleanup", &mut findings)?;
+        findings.extend(leftovers.unwrap_or_default());
     }
 
     let seconds = round(outcome.seconds, 3);
     let memory_judged = series.iter().all(memory_is_judged);
-    let mut ends = ends.into_iter();
-    let held = |series: Series| {
-        let all = series.into_iter().chain(ends.next().map(|end| (outcome.seconds, end)));
-        all.map(|(seconds, holding)| Held { seconds: round(seconds, 2), holding }).collect()
+    let mut final_usage = final_usage.into_iter();
+    let samples = |series: Series| {
+        let all = series.into_iter().chain(final_usage.next().map(|end| (outcome.seconds, end)));
+        all.map(|(seconds, holding)| Sample { seconds: round(seconds, 2), holding }).collect()
     };
     Ok(SoakReport {
         schema: 1,
@@ -204,21 +206,21 @@ pub fn close(
         seconds,
         requests: outcome.checked,
         errors: outcome.errors,
-        held: series.into_iter().map(held).collect(),
+        held: series.into_iter().map(samples).collect(),
         equations,
         memory_judged,
         findings,
     })
 }
 
-/// What was looked at; if that failed, why is a finding. To be interrupted is none.
-fn seen<T>(
-    looked: Result<T, BenchError>,
+/// Records an error as a finding. Only an interruption is propagated.
+fn or_finding<T>(
+    result: Result<T, BenchError>,
     what: &str,
     findings: &mut Vec<String>,
 ) -> Result<Option<T>, BenchError> {
-    match looked {
-        Ok(found) => Ok(Some(found)),
+    match result {
+        Ok(value) => Ok(Some(value)),
         Err(error @ BenchError::Cluster(ClusterError::Interrupted)) => Err(error),
         Err(error) => {
             findings.push(format!("{what}: {error}"));
@@ -227,52 +229,54 @@ fn seen<T>(
     }
 }
 
-/// A group in which each datagram is a packet: what travels joined is judged as one, and could not be counted.
+/// Starts a group with GSO and GRO disabled, because the programs would count a batch of datagrams as one packet.
 pub fn start(spec: Spec, stop: &Stop) -> Result<Cluster, BenchError> {
     let cluster = Cluster::start(spec, stop)?;
     if let Some(fabric) = cluster.fabric() {
-        (0..fabric.hosts().len()).try_for_each(|host| fabric.cut_apart(host)).map_err(ClusterError::from)?;
+        (0..fabric.hosts().len())
+            .try_for_each(|host| fabric.disable_gso(host))
+            .map_err(ClusterError::from)?;
     }
     Ok(cluster)
 }
 
-/// The backend that runs, which must be the one that was asked for, and where.
-pub fn backend(cluster: &Cluster, asked: BackendChoice) -> Result<(String, Host), BenchError> {
+/// Checks that the requested backend runs, and returns its name and the machine's description.
+pub fn backend(cluster: &Cluster, requested: BackendChoice) -> Result<(String, Host), BenchError> {
     let statuses: Vec<_> = cluster.statuses(STATUS_TIMEOUT)?.into_iter().flatten().collect();
-    check_backend(asked, &statuses)?;
+    check_backend(requested, &statuses)?;
     let host = host(statuses.iter().map(|status| (status.node.hook.as_str(), cluster.fabric_name())));
     Ok((statuses.first().map_or_else(String::new, |status| status.node.backend.clone()), host))
 }
 
-/// What was seen under load.
+/// The observations made under load.
 #[derive(Debug)]
 pub struct Loaded {
-    /// What the clients found.
+    /// The load generator's outcome.
     pub outcome: Outcome,
     /// The samples, by replica.
     pub series: Vec<Series>,
-    /// Why the load ended before its time: a replica that ended, or that could not be looked at.
+    /// The error that ended the load early: a replica exited or could not be sampled.
     pub ended_early: Option<BenchError>,
 }
 
-/// Loads the group for `length`, with samples, and lets the load come to its end.
+/// Loads the group for `duration` while sampling it, and then drains the load.
 pub fn load(
     cluster: &mut Cluster,
     clients: usize,
-    length: Duration,
+    duration: Duration,
     stop: &Stop,
     progress: &mut Progress,
 ) -> Result<Loaded, BenchError> {
     let mut series = vec![Series::new(); cluster.config().replicas.len()];
     let load = Load::closed(clients, PAYLOAD_BYTES);
     let (ended_early, mut outcomes) =
-        under_load(std::slice::from_mut(cluster), load, stop, progress, |watch| {
-            match sample(watch, length, &mut series) {
+        under_load(std::slice::from_mut(cluster), load, stop, progress, |monitor| {
+            match sample(monitor, duration, &mut series) {
                 Ok(()) => Ok(None),
                 Err(error @ BenchError::Cluster(ClusterError::Interrupted)) => Err(error),
                 // The samples so far are kept.
                 Err(error) => {
-                    watch.abort();
+                    monitor.abort();
                     Ok(Some(error))
                 }
             }
@@ -280,28 +284,28 @@ pub fn load(
     Ok(Loaded { outcome: outcomes.remove(0), series, ended_early })
 }
 
-/// Samples all processes until `length` is over.
-fn sample(watch: &mut Watch<'_>, length: Duration, series: &mut [Series]) -> Result<(), BenchError> {
-    let interval = INTERVAL.min(length.div_f64(SAMPLES_MIN));
-    watch.begin(length);
+/// Samples all processes for `duration`.
+fn sample(monitor: &mut Watch<'_>, duration: Duration, series: &mut [Series]) -> Result<(), BenchError> {
+    let interval = SAMPLE_INTERVAL.min(duration.div_f64(SAMPLES_MIN));
+    monitor.begin(duration);
     loop {
-        // The last sample is of the end, however short the run.
-        watch.until((watch.passed() + interval).min(length))?;
-        let passed = watch.passed();
-        for (of, held) in series.iter_mut().zip(holdings(&watch.clusters()[0])?) {
-            of.push((passed.as_secs_f64(), held));
+        // Always take a sample at the end, however short the run.
+        monitor.until((monitor.elapsed() + interval).min(duration))?;
+        let elapsed = monitor.elapsed();
+        for (samples, usage) in series.iter_mut().zip(current_usage(&monitor.clusters()[0])?) {
+            samples.push((elapsed.as_secs_f64(), usage));
         }
-        if passed >= length {
+        if elapsed >= duration {
             return Ok(());
         }
     }
 }
 
-/// What each replica holds now.
-fn holdings(cluster: &Cluster) -> Result<Vec<Holding>, BenchError> {
+/// Returns the current resource usage of each replica.
+fn current_usage(cluster: &Cluster) -> Result<Vec<Usage>, BenchError> {
     let read = |id: usize| {
-        let held = cluster.pid(id).map_or_else(|| Err(io::ErrorKind::NotFound.into()), Holding::read);
-        held.map_err(|error| io::Error::new(error.kind(), format!("replica {id}: {error}")))
+        let usage = cluster.pid(id).map_or_else(|| Err(io::ErrorKind::NotFound.into()), Usage::read);
+        usage.map_err(|error| io::Error::new(error.kind(), format!("replica {id}: {error}")))
     };
     (0..cluster.config().replicas.len())
         .map(read)
@@ -316,7 +320,7 @@ pub(crate) mod tests {
     use electrode_replica::digest::Digest;
     use electrode_replica::node::process::{Node, NodeStatus};
 
-    /// Some replica's.
+    /// Returns an arbitrary status.
     pub fn status() -> NodeStatus {
         let op = OpNumber(1);
         let replica = Status {

@@ -1,51 +1,52 @@
-//! Every command that is offered. A new one is a line here: connections, transactions, databases and scripts all go by it, and a test
-//! says if the manual or `tests/redis` does not have it.
+//! The command table, used by connections, transactions, databases and scripts.
+//!
+//! To add a command, add a line here. A test checks that the manual and `tests/redis` mention it.
 
 use super::composed;
-use super::databases::{Keys, Words, chosen, in_database};
+use super::databases::{KeyPositions, PrefixedArgs, in_database, parse_database};
 use super::local::{self, Answer, Client};
 use super::options::{self, number};
-use super::outcome::{Refusal, Rest, Shape};
+use super::outcome::{Args, Refusal, Shape};
 use super::sandbox::Sandbox;
 use super::wire::Reply;
 use crate::store::{Command as C, Strings};
 
-/// A command.
+/// A supported command.
 #[derive(Debug)]
 pub struct Entry {
-    /// In lower case.
+    /// The name in lower case.
     pub name: &'static str,
-    /// How many arguments it takes, at least and at most.
-    arguments: (usize, usize),
-    pub keys: Keys,
-    pub how: How,
+    /// The minimum and maximum number of arguments.
+    arity: (usize, usize),
+    pub keys: KeyPositions,
+    pub handler: Handler,
 }
 
-/// Who executes a command.
+/// How a command is executed.
 #[derive(Copy, Clone, Debug)]
-pub enum How {
-    /// The group, which has a command for it.
-    Store(for<'a> fn(Rest<'a>) -> Result<(C<'a>, Shape), Refusal>),
-    /// It is made of others, and [executed optimistically](super::optimistic).
-    Composed(fn(&mut Sandbox, Rest<'_>) -> Result<Reply, Refusal>),
-    /// The connection itself.
-    Local(fn(&mut Client, Rest<'_>) -> Result<Reply, Refusal>),
-    /// [`super::keys`].
-    Walk,
-    /// [`super::transaction`].
+pub enum Handler {
+    /// Translated into one store command.
+    Store(for<'a> fn(Args<'a>) -> Result<(C<'a>, Shape), Refusal>),
+    /// Built from other commands and [executed optimistically](super::optimistic).
+    Composed(fn(&mut Sandbox, Args<'_>) -> Result<Reply, Refusal>),
+    /// Answered by the connection.
+    Local(fn(&mut Client, Args<'_>) -> Result<Reply, Refusal>),
+    /// Handled by [`super::keys`].
+    KeyScan,
+    /// Handled by [`super::transaction`].
     Transaction,
-    /// [`super::scripts`].
+    /// Handled by [`super::scripts`].
     Script,
 }
 
 const ANY: usize = usize::MAX;
 
 macro_rules! commands {
-    ($($name:literal, $least:literal..=$most:expr, $keys:ident, $how:expr;)*) => {
+    ($($name:literal, $min:literal..=$max:expr, $keys:ident, $handler:expr;)*) => {
         fn named(name: &str) -> Option<&'static Entry> {
-            use How::*;
+            use Handler::*;
             match name {
-                $($name => Some(&const { Entry { name: $name, arguments: ($least, $most), keys: Keys::$keys, how: $how } }),)*
+                $($name => Some(&const { Entry { name: $name, arity: ($min, $max), keys: KeyPositions::$keys, handler: $handler } }),)*
                 _ => None,
             }
         }
@@ -59,8 +60,8 @@ commands! {
     "get", 1..=1, First, Store(|a| Ok((C::Get { key: a[0] }, Shape::Bulk)));
     "set", 2..=ANY, First, Store(|a| options::set_command(a[0], a[1], &a[2..]));
     "setnx", 2..=2, First, Store(|a| Ok((options::set_command(a[0], a[1], &[b"NX"])?.0, Shape::Flag)));
-    "setex", 3..=3, First, Store(|a| options::set_for("setex", a, 1000));
-    "psetex", 3..=3, First, Store(|a| options::set_for("psetex", a, 1));
+    "setex", 3..=3, First, Store(|a| options::setex_command("setex", a, 1000));
+    "psetex", 3..=3, First, Store(|a| options::setex_command("psetex", a, 1));
     "getset", 2..=2, First, Store(|a| options::set_command(a[0], a[1], &[b"GET"]));
     "getdel", 1..=1, First, Composed(composed::getdel);
     "getex", 1..=ANY, First, Composed(composed::getex);
@@ -89,8 +90,8 @@ commands! {
     "memory", 1..=ANY, Second, Composed(composed::memory);
 
     "scan", 1..=ANY, No, Store(|a| Ok((options::scan(a[0], &a[1..])?, Shape::Keys)));
-    "keys", 1..=1, No, Walk;
-    "randomkey", 0..=0, No, Walk;
+    "keys", 1..=1, No, KeyScan;
+    "randomkey", 0..=0, No, KeyScan;
     "dbsize", 0..=0, No, Store(|_| Ok((C::DbSize, Shape::Integer)));
     "flushdb", 0..=ANY, No, Store(|a| options::flush(Some(0), a));
     "flushall", 0..=ANY, No, Store(|a| options::flush(None, a));
@@ -134,8 +135,8 @@ commands! {
     "quit", 0..=ANY, No, Local(|_, _| Ok(Reply::OK));
 }
 
-/// What Redis has besides strings, and its commands.
-const LEFT_OUT: [(&str, &str); 8] = [
+/// The unsupported Redis data types and their commands.
+const UNSUPPORTED: [(&str, &str); 8] = [
     (
         "lists",
         "lpush rpush lpushx rpushx lpop rpop llen lrange lindex lset linsert lrem ltrim lpos lmove lmpop rpoplpush blpop brpop blmove \
@@ -170,36 +171,38 @@ const LEFT_OUT: [(&str, &str); 8] = [
     ),
 ];
 
-/// The command of this name, in lower case, if it takes so many arguments.
-pub fn find(name: &str, rest: Rest<'_>) -> Result<&'static Entry, Refusal> {
+/// Looks up a command by its lower-case name and checks its arity.
+pub fn find(name: &str, args: Args<'_>) -> Result<&'static Entry, Refusal> {
     let entry = named(name).ok_or_else(|| unknown(name))?;
-    if entry.takes(rest) { Ok(entry) } else { Err(Refusal::Arity) }
+    if entry.has_valid_arity(args) { Ok(entry) } else { Err(Refusal::Arity) }
 }
 
 impl Entry {
-    /// Executes a command whose arguments were counted.
-    pub fn execute(&self, sandbox: &mut Sandbox, rest: Rest<'_>) -> Result<Reply, Refusal> {
-        let words = Words::new(sandbox.database, self.keys, rest);
-        match (self.how, self.name, rest) {
-            (How::Store(translate), name, _) => {
-                let words = words.get();
-                let (command, shape) = translate(&words)?;
+    /// Executes the command in `sandbox`. The caller has checked its arity.
+    pub fn execute(&self, sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+        let prefixed = PrefixedArgs::new(sandbox.database, self.keys, args);
+        match (self.handler, self.name, args) {
+            (Handler::Store(translate), name, _) => {
+                let prefixed = prefixed.get();
+                let (command, shape) = translate(&prefixed)?;
                 sandbox.apply(in_database(sandbox.database, command), shape, name)
             }
-            (How::Composed(run), ..) => run(sandbox, &words.get()),
-            (How::Walk, _, [pattern]) => {
-                let keys = sandbox
-                    .list(sandbox.database, if pattern.is_empty() { options::NOTHING } else { pattern })?;
+            (Handler::Composed(run), ..) => run(sandbox, &prefixed.get()),
+            (Handler::KeyScan, _, [pattern]) => {
+                let keys = sandbox.list(
+                    sandbox.database,
+                    if pattern.is_empty() { options::MATCH_NOTHING } else { pattern },
+                )?;
                 Ok(Reply::Array(keys))
             }
-            (How::Walk, ..) => {
+            (Handler::KeyScan, ..) => {
                 let keys = sandbox.list(sandbox.database, b"")?;
                 let at = (sandbox.random().f64() * keys.len() as f64) as usize;
                 Ok(keys.into_iter().nth(at).unwrap_or(Reply::Null))
             }
             (_, "time", _) => Ok(local::time(sandbox.time())),
             (_, "select", [number]) => {
-                sandbox.database = chosen(number)?;
+                sandbox.database = parse_database(number)?;
                 Ok(Reply::OK)
             }
             (_, "ping", []) => Ok(Reply::Simple("PONG")),
@@ -208,40 +211,40 @@ impl Entry {
         }
     }
 
-    /// Whether it takes so many arguments.
-    pub fn takes(&self, rest: Rest<'_>) -> bool {
-        let (least, most) = self.arguments;
-        (least..=most).contains(&rest.len()) && (self.keys != Keys::Pairs || rest.len().is_multiple_of(2))
+    pub fn has_valid_arity(&self, args: Args<'_>) -> bool {
+        let (min, max) = self.arity;
+        (min..=max).contains(&args.len())
+            && (self.keys != KeyPositions::Pairs || args.len().is_multiple_of(2))
     }
 }
 
 impl Client {
     /// Executes a command that needs no replica. `name` is in lower case.
-    pub fn answer(&mut self, name: &str, rest: &[&[u8]]) -> Result<Answer, Refusal> {
-        let Some(entry @ Entry { how: How::Local(run), .. }) = named(name) else {
+    pub fn answer(&mut self, name: &str, args: &[&[u8]]) -> Result<Answer, Refusal> {
+        let Some(entry @ Entry { handler: Handler::Local(run), .. }) = named(name) else {
             return Ok(Answer::NotHere);
         };
-        if !entry.takes(rest) {
+        if !entry.has_valid_arity(args) {
             return Err(Refusal::Arity);
         }
-        run(self, rest).map(if name == "quit" { Answer::Close } else { Answer::Reply })
+        run(self, args).map(if name == "quit" { Answer::Close } else { Answer::Reply })
     }
 }
 
 fn unknown(name: &str) -> Refusal {
-    match LEFT_OUT.iter().find(|(_, names)| names.split(' ').any(|one| one == name)) {
-        Some((what, _)) => Refusal::Said(format!(
-            "ERR unknown command '{name}': {what} are not supported, this store has strings only. For other \
+    match UNSUPPORTED.iter().find(|(_, names)| names.split(' ').any(|candidate| candidate == name)) {
+        Some((data_type, _)) => Refusal::Said(format!(
+            "ERR unknown command '{name}': {data_type} are not supported, this store has strings only. For other \
              types, write your own state machine (docs/library.md)"
         )),
         None => Refusal::Unknown,
     }
 }
 
-/// The command for the group; `name` is in lower case.
-pub fn translate<'a>(name: &str, rest: &'a [&'a [u8]]) -> Result<(C<'a>, Shape), Refusal> {
-    match find(name, rest)?.how {
-        How::Store(translate) => translate(rest),
+/// Translates a request into a store command. `name` is in lower case.
+pub fn translate<'a>(name: &str, args: &'a [&'a [u8]]) -> Result<(C<'a>, Shape), Refusal> {
+    match find(name, args)?.handler {
+        Handler::Store(translate) => translate(args),
         _ => Err(Refusal::Unknown),
     }
 }
@@ -252,40 +255,40 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn every_command_is_in_the_manual_and_in_a_test() {
-        let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let manual = std::fs::read_to_string(here.join("../docs/redis.md")).unwrap();
-        let tests = std::fs::read_dir(here.join("tests/redis")).unwrap();
+    fn every_command_is_documented_and_tested() {
+        let crate_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let manual = std::fs::read_to_string(crate_dir.join("../docs/redis.md")).unwrap();
+        let tests = std::fs::read_dir(crate_dir.join("tests/redis")).unwrap();
         let tests: String =
             tests.filter_map(|file| std::fs::read_to_string(file.unwrap().path()).ok()).collect();
-        for (place, text) in [("docs/redis.md", manual), ("tests/redis", tests)] {
+        for (source, text) in [("docs/redis.md", manual), ("tests/redis", tests)] {
             let words: Vec<_> = text.split(|c: char| !c.is_ascii_uppercase() && c != '_').collect();
             let missing: Vec<_> =
                 NAMES.iter().filter(|name| !words.contains(&&*name.to_uppercase())).collect();
-            assert!(missing.is_empty(), "{place} lacks {missing:?}");
+            assert!(missing.is_empty(), "{source} lacks {missing:?}");
         }
     }
 
     #[test]
-    fn every_command_makes_do_with_the_arguments_that_it_takes() {
+    fn every_command_handles_each_accepted_arity() {
         for name in NAMES {
             let mut forms = 0;
             for count in 0..7 {
-                let rest = &[&b"1"[..]; 6][..count];
-                let Ok(entry) = find(name, rest) else { continue };
+                let args = &[&b"1"[..]; 6][..count];
+                let Ok(entry) = find(name, args) else { continue };
                 forms += 1;
-                let said = entry.execute(&mut Sandbox::default(), rest);
-                assert_ne!(said, Err(Refusal::Unknown), "{name} with {count}");
+                let result = entry.execute(&mut Sandbox::default(), args);
+                assert_ne!(result, Err(Refusal::Unknown), "{name} with {count}");
             }
             assert!(forms > 0, "{name}");
         }
     }
 
     #[test]
-    fn what_is_left_out_says_so() {
-        for (name, what) in [("hset", "hashes"), ("blmpop", "lists"), ("subscribe", "pub/sub")] {
+    fn unsupported_command_error_names_data_type() {
+        for (name, data_type) in [("hset", "hashes"), ("blmpop", "lists"), ("subscribe", "pub/sub")] {
             let text = find(name, &[]).unwrap_err().text(name, &[]);
-            assert!(text.starts_with("ERR unknown command") && text.contains(what), "{text}");
+            assert!(text.starts_with("ERR unknown command") && text.contains(data_type), "{text}");
         }
     }
 }

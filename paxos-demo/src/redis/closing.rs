@@ -1,44 +1,44 @@
-//! A server that is about to end begins no request, and answers those that it has begun: who gets no answer knows that nothing was done.
+//! Graceful shutdown. The server finishes the requests in progress and starts no others, so a request without
+//! a reply was not executed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
-/// What a server and its connections share.
+/// The shutdown state, shared by a server and its connections.
 #[derive(Debug, Default)]
 pub(super) struct Closing {
-    has_begun: AtomicBool,
+    started: AtomicBool,
     busy: AtomicUsize,
 }
 
-/// A connection owes answers for as long as it has this.
-pub(super) struct Busy(Arc<Closing>);
+/// A guard that a connection holds while it has unanswered requests.
+pub(super) struct BusyGuard(Arc<Closing>);
 
 impl Closing {
-    /// From now on no request is begun.
-    pub fn begin(&self) {
-        self.has_begun.store(true, SeqCst);
+    /// Stops connections from starting requests.
+    pub fn start(&self) {
+        self.started.store(true, SeqCst);
     }
 
-    /// Whether no answer is owed; once closing has begun none will be.
+    /// Returns whether no request is in progress. This is final once shutdown has started.
     pub fn is_done(&self) -> bool {
         self.busy.load(SeqCst) == 0
     }
 
-    /// To be taken before requests are looked at.
-    pub fn busy(self: &Arc<Self>) -> Busy {
+    /// Returns the guard that a connection must hold before it parses requests.
+    pub fn busy(self: &Arc<Self>) -> BusyGuard {
         self.busy.fetch_add(1, SeqCst);
-        Busy(Arc::clone(self))
+        BusyGuard(Arc::clone(self))
     }
 }
 
-impl Busy {
-    /// Whether requests may be begun.
-    pub fn may_go_on(&self) -> bool {
-        !self.0.has_begun.load(SeqCst)
+impl BusyGuard {
+    pub fn may_start_requests(&self) -> bool {
+        !self.0.started.load(SeqCst)
     }
 }
 
-impl Drop for Busy {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         self.0.busy.fetch_sub(1, SeqCst);
     }

@@ -1,9 +1,9 @@
-//! Commands that are made of others. They run in a [`Sandbox`], and get their keys as the store names them.
+//! Commands that are built from other commands. They run in a [`Sandbox`], and their keys already have the database prefix.
 
-use super::databases::chosen;
+use super::databases::parse_database;
 use super::float;
 use super::options::{self, SYNTAX, number};
-use super::outcome::{Refusal, Rest, Shape};
+use super::outcome::{Args, Refusal, Shape};
 use super::sandbox::Sandbox;
 use super::wire::Reply;
 use crate::store::databases::{database_of, name_in};
@@ -15,20 +15,20 @@ fn value_of(pair: Option<Pair>) -> Reply {
     pair.map_or(Reply::Null, |pair| Reply::Bulk(pair.value.to_vec()))
 }
 
-pub fn getdel(sandbox: &mut Sandbox, rest: Rest<'_>) -> Result<Reply, Refusal> {
-    let old = sandbox.get(rest[0]);
-    sandbox.remove(rest[0])?;
+pub fn getdel(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+    let old = sandbox.get(args[0]);
+    sandbox.remove(args[0])?;
     Ok(value_of(old))
 }
 
-pub fn getex(sandbox: &mut Sandbox, rest: Rest<'_>) -> Result<Reply, Refusal> {
-    let (key, how) = (rest[0], rest.get(1).map(|how| how.to_ascii_uppercase()));
+pub fn getex(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+    let (key, option) = (args[0], args.get(1).map(|option| option.to_ascii_uppercase()));
     let old = sandbox.get(key);
-    let change = match (how.as_deref(), rest) {
+    let change = match (option.as_deref(), args) {
         (None, _) => return Ok(value_of(old)),
         (Some(b"PERSIST"), [_, _]) => Command::Persist { key },
         (Some(unit @ (b"EX" | b"PX" | b"EXAT" | b"PXAT")), [_, _, time]) => {
-            let ms = options::positive("getex", time, if unit.starts_with(b"E") { 1000 } else { 1 })?;
+            let ms = options::positive_ms("getex", time, if unit.starts_with(b"E") { 1000 } else { 1 })?;
             Command::Expire { key, ms, absolute: unit.ends_with(b"AT"), condition: None }
         }
         _ => return Err(SYNTAX),
@@ -39,46 +39,46 @@ pub fn getex(sandbox: &mut Sandbox, rest: Rest<'_>) -> Result<Reply, Refusal> {
     })
 }
 
-pub fn setrange(sandbox: &mut Sandbox, rest: Rest<'_>) -> Result<Reply, Refusal> {
-    let (key, part) = (rest[0], rest[2]);
+pub fn setrange(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+    let (key, patch) = (args[0], args[2]);
     let offset =
-        usize::try_from(number(rest[1])?).map_err(|_| Refusal::Plain("ERR offset is out of range"))?;
+        usize::try_from(number(args[1])?).map_err(|_| Refusal::Plain("ERR offset is out of range"))?;
     let (mut value, deadline_ms) =
         sandbox.get(key).map(|old| (old.value.to_vec(), old.deadline_ms)).unwrap_or_default();
-    if !part.is_empty() {
-        let end = offset.saturating_add(part.len());
+    if !patch.is_empty() {
+        let end = offset.saturating_add(patch.len());
         if end > VALUE_BYTES_MAX {
             return Err(Refusal::Plain("ERR string exceeds maximum allowed size (1 MiB)"));
         }
         value.resize(end.max(value.len()), 0);
-        value[offset..end].copy_from_slice(part);
+        value[offset..end].copy_from_slice(patch);
         sandbox.set(key, &value, deadline_ms)?;
     }
     Ok(Reply::Integer(value.len() as i64))
 }
 
-pub fn msetnx(sandbox: &mut Sandbox, rest: Rest<'_>) -> Result<Reply, Refusal> {
-    if rest.iter().step_by(2).any(|key| sandbox.get(key).is_some()) {
+pub fn msetnx(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+    if args.iter().step_by(2).any(|key| sandbox.get(key).is_some()) {
         return Ok(Reply::Integer(0));
     }
-    rest.chunks(2).try_for_each(|pair| sandbox.set(pair[0], pair[1], None))?;
+    args.chunks(2).try_for_each(|pair| sandbox.set(pair[0], pair[1], None))?;
     Ok(Reply::Integer(1))
 }
 
-pub fn incrbyfloat(sandbox: &mut Sandbox, rest: Rest<'_>) -> Result<Reply, Refusal> {
-    let (key, more) = (rest[0], rest[1]);
-    if String::from_utf8_lossy(more).to_lowercase().trim_start_matches(['+', '-']).starts_with("inf") {
+pub fn incrbyfloat(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+    let (key, increment) = (args[0], args[1]);
+    if String::from_utf8_lossy(increment).to_lowercase().trim_start_matches(['+', '-']).starts_with("inf") {
         return Err(Refusal::Plain("ERR increment would produce NaN or Infinity"));
     }
     let old = sandbox.get(key);
-    let sum = float::sum(old.as_ref().map_or(b"0", |old| &old.value), more);
+    let sum = float::sum(old.as_ref().map_or(b"0", |old| &old.value), increment);
     let sum = sum.ok_or(Refusal::Plain("ERR value is not a valid float"))?;
     sandbox.set(key, sum.as_bytes(), old.and_then(|old| old.deadline_ms))?;
     Ok(Reply::Bulk(sum.into_bytes()))
 }
 
-pub fn rename(sandbox: &mut Sandbox, rest: Rest<'_>) -> Result<Reply, Refusal> {
-    let (from, to) = (rest[0], rest[1]);
+pub fn rename(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+    let (from, to) = (args[0], args[1]);
     let pair = sandbox.get(from).ok_or(NO_SUCH_KEY)?;
     if from != to {
         sandbox.set(to, &pair.value, pair.deadline_ms)?;
@@ -87,24 +87,24 @@ pub fn rename(sandbox: &mut Sandbox, rest: Rest<'_>) -> Result<Reply, Refusal> {
     Ok(Reply::OK)
 }
 
-pub fn renamenx(sandbox: &mut Sandbox, rest: Rest<'_>) -> Result<Reply, Refusal> {
-    if sandbox.get(rest[1]).is_some() && sandbox.get(rest[0]).is_some() {
+pub fn renamenx(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+    if sandbox.get(args[1]).is_some() && sandbox.get(args[0]).is_some() {
         return Ok(Reply::Integer(0));
     }
-    rename(sandbox, rest).map(|_| Reply::Integer(1))
+    rename(sandbox, args).map(|_| Reply::Integer(1))
 }
 
-pub fn copy(sandbox: &mut Sandbox, rest: Rest<'_>) -> Result<Reply, Refusal> {
-    let ((mut database, to), mut replaces) = (database_of(rest[1]), false);
-    let mut words = rest[2..].iter();
-    while let Some(word) = words.next() {
-        match &word.to_ascii_uppercase()[..] {
+pub fn copy(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+    let ((mut database, to), mut replaces) = (database_of(args[1]), false);
+    let mut flags = args[2..].iter();
+    while let Some(flag) = flags.next() {
+        match &flag.to_ascii_uppercase()[..] {
             b"REPLACE" => replaces = true,
-            b"DB" => database = chosen(words.next().ok_or(SYNTAX)?)?,
+            b"DB" => database = parse_database(flags.next().ok_or(SYNTAX)?)?,
             _ => return Err(SYNTAX),
         }
     }
-    let (from, to) = (rest[0], &*name_in(database, to));
+    let (from, to) = (args[0], &*name_in(database, to));
     if from == to {
         return Err(Refusal::Plain("ERR source and destination objects are the same"));
     }
@@ -114,14 +114,14 @@ pub fn copy(sandbox: &mut Sandbox, rest: Rest<'_>) -> Result<Reply, Refusal> {
     Ok(Reply::Integer(1))
 }
 
-pub fn memory(sandbox: &mut Sandbox, rest: Rest<'_>) -> Result<Reply, Refusal> {
-    let key = match rest {
-        _ if !rest[0].eq_ignore_ascii_case(b"usage") => {
+pub fn memory(sandbox: &mut Sandbox, args: Args<'_>) -> Result<Reply, Refusal> {
+    let key = match args {
+        _ if !args[0].eq_ignore_ascii_case(b"usage") => {
             return Err(Refusal::Plain("ERR MEMORY supports only USAGE"));
         }
         [_] => return Err(Refusal::Plain("ERR wrong number of arguments for 'memory|usage' command")),
         [_, key] => key,
-        [_, key, word, count] if word.eq_ignore_ascii_case(b"samples") => number(count).map(|_| key)?,
+        [_, key, flag, count] if flag.eq_ignore_ascii_case(b"samples") => number(count).map(|_| key)?,
         _ => return Err(SYNTAX),
     };
     let bytes = |pair: Pair| (key.len() + pair.value.len()) as i64 + PAIR_MEMORY_BYTES as i64;

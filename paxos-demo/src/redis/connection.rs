@@ -1,10 +1,9 @@
-//! One TCP connection: bytes in, requests in order, bytes out, all of it bounded.
+//! A client connection, which reads requests, executes them in order and writes the replies, in bounded memory.
 //!
-//! While a client's requests are executed, nothing more is read from it unless its replies are stuck
-//! (`read_ahead`). What it may hold here is a small buffer for free, and a part of a common budget
-//! while it sends a longer request.
+//! It does not read while requests execute, unless writing the replies blocks (`read_ahead`). Each connection
+//! has a small input buffer. Longer requests draw on a budget that all connections share.
 
-mod dialogue;
+mod busy_poll;
 mod read_ahead;
 mod requests;
 mod watch;
@@ -30,28 +29,31 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 use watch::{WatchState, may_be_watch};
 
-/// Input that every connection may hold.
+#[doc(hidden)]
+pub use crate::compat::renamed::redis_connection::*;
+
+/// The input that a connection may buffer without drawing on the budget.
 const INPUT_BYTES: usize = 16 * 1024;
-/// Time for a request to arrive as a whole, once it has begun.
-const REQUEST_TIME: Duration = Duration::from_secs(60);
-/// Time for a client to take what was written to it.
-const WRITE_TIME: Duration = Duration::from_secs(30);
-/// Time for a client to take some of it, if others may wait for the room that it holds.
-const PROGRESS_TIME: Duration = Duration::from_secs(2);
-/// What the system holds of it at a time, besides what is on its way: so that what a slow client takes is seen.
+/// The time allowed between a request's first and last byte.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time allowed for a client to read its pending replies.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time allowed without write progress while the replies hold part of the shared budget.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The value of `TCP_NOTSENT_LOWAT`. It is small so that a slow client's progress is visible.
 pub const UNSENT_BYTES: u32 = 64 * 1024;
-/// Time for a client to notice that it was told good-bye, and what of it is passed over meanwhile.
-const PARTING_TIME: Duration = Duration::from_secs(1);
-const PARTING_BYTES: u64 = 16 << 20;
+/// How long a closing connection discards input, and how much of it.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+const LINGER_BYTES: u64 = 16 << 20;
 /// Replies that may collect for the requests that were running when a pipeline was refused.
 const STUCK_OUTPUT_BYTES_MAX: usize = 4 << 20;
 /// No command has a longer name.
 const NAME_BYTES_MAX: usize = 64;
 
-/// The socket of a stream whose bytes are those of the client, and that keeps none back.
+/// Returns a stream's socket. Only valid for streams that neither encrypt nor buffer.
 pub(super) type Socket<S> = fn(&S) -> BorrowedFd<'_>;
 
-/// A connection, over whatever carries its bytes.
+/// A client connection over any byte stream.
 pub struct Connection<S = TcpStream> {
     stream: S,
     socket: Option<Socket<S>>,
@@ -61,58 +63,58 @@ pub struct Connection<S = TcpStream> {
     budget: Arc<Semaphore>,
     closing: Arc<Closing>,
     input: BytesMut,
-    /// How far it was looked over.
+    /// The parser's position in `input`.
     progress: Progress,
-    /// What `input` may hold.
-    room: usize,
-    /// For what is beyond [`INPUT_BYTES`] of it.
+    input_limit: usize,
+    /// The budget held for input beyond [`INPUT_BYTES`].
     permits: Option<OwnedSemaphorePermit>,
     read_ahead: ReadAhead,
     output: Vec<u8>,
-    /// When a request that has begun must be there.
+    /// When a partly received request times out.
     deadline: Option<Instant>,
-    /// The rest of a request that is longer than allowed.
+    /// The part of an oversized request that remains to be skipped.
     excess: Option<Excess>,
-    /// Since MULTI.
+    /// Set by MULTI.
     transaction: Option<Transaction>,
     watched: WatchState,
-    /// Since READONLY: old answers are good enough.
-    reads_here: bool,
-    /// The last command: the next one is often the same.
-    last: Option<&'static Entry>,
+    /// Set by READONLY, which allows stale reads from the local replica.
+    local_reads: bool,
+    /// Cached because the next command is often the same.
+    last_command: Option<&'static Entry>,
 }
 
-/// Ends a connection so that its client reads what was said last: a system that closes with input unread has it forget that.
-pub async fn part(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
-    let _ = timeout_at(Instant::now() + PARTING_TIME, async {
+/// Shuts down writing and drains the input. Closing with unread input would send a reset, and the client
+/// could lose the last reply.
+pub async fn close_gracefully(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
+    let _ = timeout_at(Instant::now() + LINGER_TIMEOUT, async {
         stream.shutdown().await?;
-        tokio::io::copy(&mut stream.take(PARTING_BYTES), &mut tokio::io::sink()).await
+        tokio::io::copy(&mut stream.take(LINGER_BYTES), &mut tokio::io::sink()).await
     })
     .await;
 }
 
-/// Waits for `work` until a time. What is done at once, as most is, takes neither clock nor timer.
-async fn before<T>(
-    end: impl FnOnce() -> Instant,
+/// Awaits `work` until a deadline. In the common case that it is ready at once, this needs neither the clock nor a timer.
+async fn with_deadline<T>(
+    deadline: impl FnOnce() -> Instant,
     work: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
     tokio::select! {
         biased;
         done = work => done,
-        () = async { tokio::time::sleep_until(end()).await } => Err(io::ErrorKind::TimedOut.into()),
+        () = async { tokio::time::sleep_until(deadline()).await } => Err(io::ErrorKind::TimedOut.into()),
     }
 }
 
-/// What became of the input.
-enum Taken {
-    /// All whole requests are answered.
+/// The result of processing the buffered input.
+enum Processed {
+    /// All complete requests have been answered.
     All,
-    /// The client said good-bye, or nonsense.
+    /// The client sent QUIT or violated the protocol.
     Close,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// A connection that was just accepted.
+    /// Wraps a newly accepted stream.
     pub fn new(stream: S, client: Client, pipeline: Pipeline, budget: Arc<Semaphore>) -> Self {
         Self {
             stream,
@@ -124,7 +126,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             closing: Arc::default(),
             input: BytesMut::new(),
             progress: Progress::default(),
-            room: INPUT_BYTES,
+            input_limit: INPUT_BYTES,
             permits: None,
             read_ahead: ReadAhead::default(),
             output: Vec::new(),
@@ -132,71 +134,76 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             excess: None,
             transaction: None,
             watched: WatchState::default(),
-            reads_here: false,
-            last: None,
+            local_reads: false,
+            last_command: None,
         }
     }
 
-    /// Bounds the arguments of its requests.
+    /// Limits the size of each argument.
     #[must_use]
     pub fn with_arguments_of(self, bytes_max: usize) -> Self {
         Self { progress: Progress::of_arguments(bytes_max), ..self }
     }
 
-    /// Lets it read without the runtime.
+    /// Enables busy-polling on the socket.
     pub(super) fn with_socket(self, socket: Option<Socket<S>>) -> Self {
         Self { socket, ..self }
     }
 
-    /// Lets it buffer the requests of a client that does not read its replies yet.
+    /// Enables buffering of requests from a client that is not reading its replies yet.
     pub(super) fn with_read_ahead(self, budget: Arc<Semaphore>) -> Self {
         Self { read_ahead: ReadAhead::new(budget), ..self }
     }
 
-    /// Lets its scripts share rounds with those of the server's other connections.
+    /// Shares rounds of optimistic execution with the server's other connections.
     pub(super) fn with_scheduler(self, scheduler: Arc<Scheduler>) -> Self {
         Self { scheduler, ..self }
     }
 
-    /// Has it end when its server closes.
+    /// Ends the connection when the server shuts down.
     pub(super) fn with_closing(self, closing: Arc<Closing>) -> Self {
         Self { closing, ..self }
     }
 
-    /// Serves the client until one of both ends it.
+    /// Serves the client until either side closes the connection.
     pub async fn serve(&mut self) -> io::Result<()> {
         loop {
             let busy = self.closing.busy();
-            if !(busy.may_go_on() && matches!(self.take_requests().await?, Taken::All) && busy.may_go_on()) {
-                part(&mut self.stream).await;
+            if !(busy.may_start_requests()
+                && matches!(self.process_requests().await?, Processed::All)
+                && busy.may_start_requests())
+            {
+                close_gracefully(&mut self.stream).await;
                 return Ok(());
             }
             drop(busy);
             if self.read_ahead.is_exhausted() {
                 return Box::pin(self.refuse_pipeline()).await;
             }
-            if !self.make_room() {
+            if !self.reserve_input() {
                 let full = "ERR too many bytes are buffered by this server, try again later";
-                return self.give_up(if self.client.is_let_in() { full } else { NO_AUTH }).await;
+                return self
+                    .write_final_error(if self.client.is_authenticated() { full } else { NO_AUTH })
+                    .await;
             }
             self.deadline = match self.deadline {
                 _ if self.input.is_empty() && self.excess.is_none() => None,
-                None => Some(Instant::now() + REQUEST_TIME),
+                None => Some(Instant::now() + REQUEST_TIMEOUT),
                 old => old,
             };
-            let room = self.room - self.input.len();
-            // What was sent ahead should come in one piece.
-            self.input.reserve(room.min(INPUT_BYTES));
-            if self.read_ahead.take(&mut self.input, room) || self.look_for_request().await {
+            let available = self.input_limit - self.input.len();
+            // Reserve enough to read a pipeline in one call.
+            self.input.reserve(available.min(INPUT_BYTES));
+            if self.read_ahead.take(&mut self.input, available) || self.busy_poll().await {
                 continue;
             }
-            let mut input = (&mut self.input).limit(room);
+            let mut input = (&mut self.input).limit(available);
             let read = self.stream.read_buf(&mut input);
             let read = match self.deadline {
                 None => read.await?,
                 Some(deadline) => match timeout_at(deadline, read).await {
                     Ok(read) => read?,
-                    Err(_) => return self.give_up("ERR Protocol error: unfinished request").await,
+                    Err(_) => return self.write_final_error("ERR Protocol error: unfinished request").await,
                 },
             };
             if read == 0 {
@@ -205,36 +212,36 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Executes the requests that are there as a whole, and writes their replies.
-    async fn take_requests(&mut self) -> io::Result<Taken> {
-        // The requests borrow from it.
+    /// Executes all complete requests in the input and writes their replies.
+    async fn process_requests(&mut self) -> io::Result<Processed> {
+        // Move the buffer out of `self`, because the requests borrow from it.
         let input = std::mem::take(&mut self.input);
-        let (mut taken, mut requests, mut name) = (0, 0, String::new());
-        let end = loop {
+        let (mut consumed, mut requests, mut name) = (0, 0, String::new());
+        let result = loop {
             if self.read_ahead.is_exhausted() {
-                break Taken::All;
+                break Processed::All;
             }
             if let Some(excess) = &mut self.excess {
-                match excess.pass(&input[taken..]) {
-                    Ok((passed, is_over)) => {
-                        taken += passed;
-                        if !is_over {
-                            break Taken::All;
+                match excess.pass(&input[consumed..]) {
+                    Ok((skipped, is_complete)) => {
+                        consumed += skipped;
+                        if !is_complete {
+                            break Processed::All;
                         }
                         (self.excess, self.deadline) = (None, None);
                     }
-                    Err(error) => break self.nonsense(&error),
+                    Err(error) => break self.protocol_error(&error),
                 }
             }
-            while let Some(length) = self.queue_short(&input[taken..]) {
-                (taken, requests, self.deadline) = (taken + length, requests + 1, None);
+            while let Some(length) = self.queue_short(&input[consumed..]) {
+                (consumed, requests, self.deadline) = (consumed + length, requests + 1, None);
             }
             let mut text = Vec::new();
-            match wire::next_request(&input[taken..], &mut self.progress, &mut text) {
+            match wire::next_request(&input[consumed..], &mut self.progress, &mut text) {
                 Ok(Some((arguments, length))) => {
-                    taken += length;
+                    consumed += length;
                     self.deadline = None;
-                    // An empty line or array asks for nothing.
+                    // Empty lines and arrays are ignored.
                     if let Some(first) = arguments.first() {
                         requests += 1;
                         name.clear();
@@ -245,46 +252,47 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                                 .map(|byte| char::from(byte.to_ascii_lowercase())),
                         );
                         if !self.execute(&name, &arguments).await? {
-                            break Taken::Close;
+                            break Processed::Close;
                         }
                     }
                 }
-                Ok(None) => break Taken::All,
+                Ok(None) => break Processed::All,
                 Err(ProtocolError::TooLong(length, excess)) => {
-                    if self.transaction.is_none() && may_be_watch(&input[taken..]) {
+                    if self.transaction.is_none() && may_be_watch(&input[consumed..]) {
                         self.watched.record(false);
                     }
-                    taken += length;
-                    self.transaction.iter_mut().for_each(Transaction::spoil);
+                    consumed += length;
+                    self.transaction.iter_mut().for_each(Transaction::abort);
                     let error = ProtocolError::TooLong(length, excess.clone());
                     self.excess = Some(excess);
                     self.pipeline.answered(&Reply::Error(format!("ERR {error}")), self.client.protocol);
                 }
-                Err(error) => break self.nonsense(&error),
+                Err(error) => break self.protocol_error(&error),
             }
         };
         self.client.count_requests(requests);
-        self.settle().await?;
+        self.run_pipeline().await?;
         self.write().await?;
         self.input = input;
-        self.input.advance(taken);
-        Ok(end)
+        self.input.advance(consumed);
+        Ok(result)
     }
 
-    fn nonsense(&mut self, error: &ProtocolError) -> Taken {
+    fn protocol_error(&mut self, error: &ProtocolError) -> Processed {
         let reply = Reply::Error(format!("ERR Protocol error: {error}"));
         self.pipeline.answered(&reply, self.client.protocol);
-        Taken::Close
+        Processed::Close
     }
 
-    /// Has what waits executed. Its replies wait for those that follow, unless they are many or bad news.
-    async fn settle(&mut self) -> io::Result<()> {
-        // What is there is written before more is asked for: replies are long, and do not pile up here.
+    /// Executes the queued commands. Their replies stay buffered unless they are large or include errors.
+    async fn run_pipeline(&mut self) -> io::Result<()> {
+        // Write between batches, so that large replies do not accumulate.
         while self.pipeline.run(self.client.protocol, &mut self.output).await {
             self.write().await?;
         }
         let errors = self.pipeline.take_errors();
-        let is_urgent = !errors.is_empty() || self.pipeline.holds_room() || self.output.len() >= INPUT_BYTES;
+        let is_urgent =
+            !errors.is_empty() || self.pipeline.holds_budget() || self.output.len() >= INPUT_BYTES;
         self.client.count_errors(errors);
         if is_urgent {
             self.write().await?;
@@ -294,18 +302,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     async fn write(&mut self) -> io::Result<()> {
-        let patience = if self.pipeline.holds_room() { PROGRESS_TIME } else { WRITE_TIME };
+        let timeout = if self.pipeline.holds_budget() { PROGRESS_TIMEOUT } else { WRITE_TIMEOUT };
         let mut end = None;
-        let mut until = |patience| {
-            (Instant::now() + patience).min(*end.get_or_insert_with(|| Instant::now() + WRITE_TIME))
+        let mut until = |timeout| {
+            (Instant::now() + timeout).min(*end.get_or_insert_with(|| Instant::now() + WRITE_TIMEOUT))
         };
         let (mut written, mut is_flushed) = (0, false);
         while !is_flushed && !self.read_ahead.is_exhausted() {
-            // What encrypts may have kept the end.
+            // Finish with a flush, because TLS may have buffered the last bytes.
             is_flushed = written == self.output.len();
-            let write =
-                self.read_ahead.write(&mut self.stream, &self.output[written..], self.client.is_let_in());
-            written += before(|| until(if is_flushed { WRITE_TIME } else { patience }), write).await?;
+            let write = self.read_ahead.write(
+                &mut self.stream,
+                &self.output[written..],
+                self.client.is_authenticated(),
+            );
+            written +=
+                with_deadline(|| until(if is_flushed { WRITE_TIMEOUT } else { timeout }), write).await?;
         }
         self.output.drain(..written);
         if self.output.len() > STUCK_OUTPUT_BYTES_MAX {
@@ -315,26 +327,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Ok(())
     }
 
-    /// Makes room for the rest of a request that has begun; false if there is none to be had.
-    fn make_room(&mut self) -> bool {
+    /// Adjusts the input limit to fit a partly received request. Returns `false` if the limit cannot grow.
+    fn reserve_input(&mut self) -> bool {
         if self.input.len() < INPUT_BYTES {
             if self.permits.take().is_some() {
-                // The long request is gone, and so is its buffer.
+                // The long request is complete, so free its buffer.
                 self.input = BytesMut::from(&self.input[..]);
-                self.room = INPUT_BYTES;
+                self.input_limit = INPUT_BYTES;
             }
             return true;
         }
-        if self.input.len() < self.room {
+        if self.input.len() < self.input_limit {
             return true;
         }
-        if !self.client.is_let_in() {
+        if !self.client.is_authenticated() {
             return false;
         }
-        // A request that cannot end within this was refused when it was looked at.
-        let room = (2 * self.room).min(wire::REQUEST_BYTES_MAX + INPUT_BYTES);
-        let Ok(more) =
-            Arc::clone(&self.budget).try_acquire_many_owned(((room - self.room) / PERMIT_BYTES) as u32)
+        // The parser has already rejected requests that exceed this.
+        let input_limit = (2 * self.input_limit).min(wire::REQUEST_BYTES_MAX + INPUT_BYTES);
+        let Ok(more) = Arc::clone(&self.budget)
+            .try_acquire_many_owned(((input_limit - self.input_limit) / PERMIT_BYTES) as u32)
         else {
             return false;
         };
@@ -342,11 +354,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             Some(permits) => permits.merge(more),
             None => self.permits = Some(more),
         }
-        self.room = room;
+        self.input_limit = input_limit;
         true
     }
 
-    async fn give_up(&mut self, text: &str) -> io::Result<()> {
+    async fn write_final_error(&mut self, text: &str) -> io::Result<()> {
         wire::write_reply(&Reply::Error(text.to_owned()), self.client.protocol, &mut self.output);
         self.write().await
     }

@@ -1,4 +1,4 @@
-//! SELECT: what a request means in the database that its connection uses.
+//! Maps requests to the database that the connection chose with SELECT.
 
 use std::borrow::Cow;
 
@@ -8,36 +8,35 @@ use crate::store::{Command, DATABASES, integer};
 
 const OUT_OF_RANGE: Refusal = Refusal::Plain("ERR DB index is out of range");
 
-/// The arguments of a request, with keys as the store names them.
-pub enum Words<'a> {
-    /// As the client has them.
+/// A request's arguments, with the database prefix added to its keys.
+pub enum PrefixedArgs<'a> {
+    /// Database 0 has no prefix.
     Plain(&'a [&'a [u8]]),
-    /// Of another database than 0.
-    Named(Vec<Cow<'a, [u8]>>),
+    Prefixed(Vec<Cow<'a, [u8]>>),
 }
 
-impl<'a> Words<'a> {
-    /// Names the keys among the arguments of a command.
-    pub fn new(database: u8, keys: Keys, rest: &'a [&'a [u8]]) -> Self {
+impl<'a> PrefixedArgs<'a> {
+    pub fn new(database: u8, keys: KeyPositions, args: &'a [&'a [u8]]) -> Self {
         if database == 0 {
-            return Self::Plain(rest);
+            return Self::Plain(args);
         }
-        let named = rest.iter().enumerate();
-        let named =
-            named.map(|(at, word)| if keys.has(at) { name_in(database, word) } else { Cow::Borrowed(*word) });
-        Self::Named(named.collect())
+        let prefixed = args.iter().enumerate();
+        let prefixed =
+            prefixed.map(
+                |(index, arg)| if keys.is_key(index) { name_in(database, arg) } else { Cow::Borrowed(*arg) },
+            );
+        Self::Prefixed(prefixed.collect())
     }
 
-    /// The arguments.
     pub fn get(&self) -> Cow<'_, [&[u8]]> {
         match self {
-            Self::Plain(rest) => Cow::Borrowed(rest),
-            Self::Named(rest) => Cow::Owned(rest.iter().map(AsRef::as_ref).collect()),
+            Self::Plain(args) => Cow::Borrowed(args),
+            Self::Prefixed(args) => Cow::Owned(args.iter().map(AsRef::as_ref).collect()),
         }
     }
 }
 
-/// A command that is about all keys, for those of a database.
+/// Restricts a command on the whole keyspace to `database`.
 pub fn in_database(database: u8, command: Command<'_>) -> Command<'_> {
     match command {
         Command::DbSize if database > 0 => Command::DbSizeOf { database },
@@ -47,34 +46,33 @@ pub fn in_database(database: u8, command: Command<'_>) -> Command<'_> {
     }
 }
 
-/// The database that SELECT names.
-pub fn chosen(number: &[u8]) -> Result<u8, Refusal> {
+/// Parses a database index.
+pub fn parse_database(number: &[u8]) -> Result<u8, Refusal> {
     let number = integer(number).ok_or(super::options::NOT_AN_INTEGER)?;
     u8::try_from(number).ok().filter(|number| usize::from(*number) < DATABASES).ok_or(OUT_OF_RANGE)
 }
 
 /// Which arguments are keys.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum Keys {
+pub enum KeyPositions {
     No,
     First,
     Second,
     Two,
     All,
-    /// Each has its value behind it.
+    /// Keys and values alternate.
     Pairs,
 }
 
-impl Keys {
-    /// Whether the argument at this place is one.
-    pub fn has(self, at: usize) -> bool {
+impl KeyPositions {
+    pub fn is_key(self, index: usize) -> bool {
         match self {
             Self::No => false,
-            Self::First => at == 0,
-            Self::Second => at == 1,
-            Self::Two => at < 2,
+            Self::First => index == 0,
+            Self::Second => index == 1,
+            Self::Two => index < 2,
             Self::All => true,
-            Self::Pairs => at.is_multiple_of(2),
+            Self::Pairs => index.is_multiple_of(2),
         }
     }
 }

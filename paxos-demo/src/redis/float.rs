@@ -1,27 +1,28 @@
-//! What INCRBYFLOAT adds: decimal numbers, so that a tenth is a tenth.
+//! Decimal arithmetic for INCRBYFLOAT, in which 0.1 is exact.
 
 use bigdecimal::{BigDecimal, RoundingMode};
 
-/// Digits behind the point, as in Redis.
+/// Digits after the decimal point, as in Redis.
 const FRACTION_DIGITS: i64 = 17;
-/// The largest power of ten: that of a `long double`.
+/// The largest decimal exponent of a `long double`.
 const EXPONENT_MAX: i64 = 4932;
-/// Longest number that is read: the longest that is written.
+/// The longest accepted input, which fits any result.
 const NUMBER_BYTES_MAX: usize = EXPONENT_MAX as usize + 32;
 
-/// The sum of two numbers in words; `None` if one of them is none.
+/// Adds two decimal strings. Returns `None` if either is invalid.
 pub fn sum(a: &[u8], b: &[u8]) -> Option<String> {
-    let sum = (number(a)? + number(b)?).with_scale_round(FRACTION_DIGITS, RoundingMode::HalfEven);
+    let sum =
+        (parse_decimal(a)? + parse_decimal(b)?).with_scale_round(FRACTION_DIGITS, RoundingMode::HalfEven);
     Some(sum.normalized().to_plain_string())
 }
 
-fn number(word: &[u8]) -> Option<BigDecimal> {
+fn parse_decimal(text: &[u8]) -> Option<BigDecimal> {
     let is_plain = |byte: &u8| byte.is_ascii_digit() || b"+-.eE".contains(byte);
-    if word.len() > NUMBER_BYTES_MAX || !word.iter().all(is_plain) {
+    if text.len() > NUMBER_BYTES_MAX || !text.iter().all(is_plain) {
         return None;
     }
-    let number: BigDecimal = std::str::from_utf8(word).ok()?.parse().ok()?;
-    // Looked at before anything is written out.
+    let number: BigDecimal = std::str::from_utf8(text).ok()?.parse().ok()?;
+    // Check the exponent before the number is expanded.
     let (_, scale) = number.as_bigint_and_exponent();
     (-EXPONENT_MAX..=EXPONENT_MAX).contains(&scale).then_some(number)
 }
@@ -31,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_are_written_as_people_write_them() {
+    fn sums_use_plain_decimal_notation() {
         for (a, b, expected) in [
             ("1", "0.25", "1.25"),
             ("1", "-1.1", "-0.1"),
@@ -49,7 +50,7 @@ mod tests {
         ] {
             assert_eq!(sum(a.as_bytes(), b.as_bytes()).as_deref(), Some(expected), "{a} + {b}");
         }
-        for wrong in [
+        for invalid in [
             "",
             " 1",
             "1 ",
@@ -62,7 +63,7 @@ mod tests {
             "0x10",
             &"1".repeat(5000),
         ] {
-            assert_eq!(sum(wrong.as_bytes(), b"1"), None, "{wrong}");
+            assert_eq!(sum(invalid.as_bytes(), b"1"), None, "{invalid}");
         }
     }
 }

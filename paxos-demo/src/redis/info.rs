@@ -1,4 +1,4 @@
-//! INFO: what monitors read, in Redis's names and with this replica's figures.
+//! The INFO command, which reports this replica's figures under Redis's field names.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -9,33 +9,33 @@ use super::passwords::Passwords;
 use super::script_cache::Scripts;
 use electrode_replica::core::status::Status;
 
-/// The version of Redis whose words are spoken; clients choose what they ask by it.
+/// The advertised Redis version. Clients use it to decide which commands to send.
 pub(super) const REDIS_VERSION: &str = "7.0.0";
 
-/// What all connections of a server share.
+/// The state that all connections of a server share.
 #[derive(Debug)]
 pub struct Shared {
-    /// Connections now.
+    /// Open connections.
     pub clients: AtomicUsize,
-    /// Most connections at a time.
+    /// The connection limit.
     pub clients_max: usize,
     /// Connections served so far.
     pub served: AtomicU64,
     /// Requests so far.
     pub commands: AtomicU64,
-    /// Errors that were replied so far, by their first word.
+    /// Counts of error replies, by error code.
     pub errors: Mutex<BTreeMap<String, u64>>,
-    /// When the replica was asked last how it is, and whether it serves.
+    /// The time of the last status query, and whether the replica was serving.
     pub said: Mutex<Option<(Instant, bool)>>,
     /// When the server was started.
     pub started: Instant,
-    /// Index of the member that it belongs to.
+    /// The index of the local member.
     pub replica: usize,
-    /// Its port.
+    /// The listening port.
     pub port: u16,
-    /// What EVALSHA knows.
+    /// The script cache.
     pub scripts: Scripts,
-    /// Who is let in.
+    /// The accepted passwords.
     pub passwords: Passwords,
 }
 
@@ -44,91 +44,97 @@ impl Shared {
         self.errors.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn said(&self) -> MutexGuard<'_, Option<(Instant, bool)>> {
+    pub(super) fn last_status(&self) -> MutexGuard<'_, Option<(Instant, bool)>> {
         self.said.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the replica leads or hears its leader, as far as it is known: clients may write to any that does, for it forwards.
-    pub(super) fn serves(&self) -> bool {
-        self.said().is_none_or(|(_, serves)| serves)
+    /// Returns whether the replica was last known to lead or to reach its leader. Either accepts writes,
+    /// because followers forward them.
+    pub(super) fn is_serving(&self) -> bool {
+        self.last_status().is_none_or(|(_, is_serving)| is_serving)
     }
 }
 
-/// The sections that are asked for; all of them if none is. `status` is what the replica says of itself, if it answers.
-/// `sizes` has for each database its keys, and those that expire.
-pub(super) fn text(shared: &Shared, status: Option<&Status>, sizes: &[[u64; 2]], asked: &[&[u8]]) -> String {
-    let is_asked = |name: &str| {
-        asked.is_empty()
-            || asked.iter().any(|asked| {
+/// Renders the requested sections, or all of them by default. `status` is `None` if the replica did not
+/// respond. `sizes` holds each database's number of keys and of expiring keys.
+pub(super) fn render(
+    shared: &Shared,
+    status: Option<&Status>,
+    sizes: &[[u64; 2]],
+    requested: &[&[u8]],
+) -> String {
+    let is_requested = |name: &str| {
+        requested.is_empty()
+            || requested.iter().any(|requested| {
                 let all = [name, "default", "all", "everything"];
-                all.iter().any(|word| asked.eq_ignore_ascii_case(word.as_bytes()))
+                all.iter().any(|text_field| requested.eq_ignore_ascii_case(text_field.as_bytes()))
             })
     };
-    let figure = |name: &str, value: u64| format!("{name}:{value}");
-    let word = |name: &str, value: &str| format!("{name}:{value}");
+    let number_field = |name: &str, value: u64| format!("{name}:{value}");
+    let text_field = |name: &str, value: &str| format!("{name}:{value}");
     let Shared { clients, clients_max, served, commands, started, replica, port, .. } = shared;
     let mut sections = vec![
         (
             "Server",
             vec![
-                word("redis_version", REDIS_VERSION),
-                word("paxos_demo_version", env!("CARGO_PKG_VERSION")),
-                word("redis_mode", "standalone"),
-                figure("process_id", std::process::id().into()),
-                figure("tcp_port", (*port).into()),
-                figure("uptime_in_seconds", started.elapsed().as_secs()),
-                figure("replica", *replica as u64),
+                text_field("redis_version", REDIS_VERSION),
+                text_field("paxos_demo_version", env!("CARGO_PKG_VERSION")),
+                text_field("redis_mode", "standalone"),
+                number_field("process_id", std::process::id().into()),
+                number_field("tcp_port", (*port).into()),
+                number_field("uptime_in_seconds", started.elapsed().as_secs()),
+                number_field("replica", *replica as u64),
             ],
         ),
         (
             "Clients",
             vec![
-                figure("connected_clients", clients.load(Ordering::Relaxed) as u64),
-                figure("maxclients", *clients_max as u64),
-                figure("blocked_clients", 0),
+                number_field("connected_clients", clients.load(Ordering::Relaxed) as u64),
+                number_field("maxclients", *clients_max as u64),
+                number_field("blocked_clients", 0),
             ],
         ),
-        // A replica that is fetching its state passes requests on, and none is ever saved in the background.
+        // A replica forwards requests while it fetches its state, so it never reports loading. There is no BGSAVE.
         (
             "Persistence",
             ["loading", "rdb_bgsave_in_progress", "aof_rewrite_in_progress"]
-                .map(|name| figure(name, 0))
+                .map(|name| number_field(name, 0))
                 .into(),
         ),
         (
             "Stats",
             vec![
-                figure("total_connections_received", served.load(Ordering::Relaxed)),
-                figure("total_commands_processed", commands.load(Ordering::Relaxed)),
-                figure("total_error_replies", shared.errors().values().sum()),
+                number_field("total_connections_received", served.load(Ordering::Relaxed)),
+                number_field("total_commands_processed", commands.load(Ordering::Relaxed)),
+                number_field("total_error_replies", shared.errors().values().sum()),
             ],
         ),
     ];
     if let Some(status) = status {
         let (scripts, script_bytes) = shared.scripts.size();
         let memory = vec![
-            figure("used_memory", status.state_bytes),
-            figure("used_memory_scripts", script_bytes as u64),
-            figure("number_of_cached_scripts", scripts as u64),
-            // 0: no bound.
-            figure("maxmemory", status.state_bytes_max.unwrap_or(0)),
-            word("maxmemory_policy", "noeviction"),
+            number_field("used_memory", status.state_bytes),
+            number_field("used_memory_scripts", script_bytes as u64),
+            number_field("number_of_cached_scripts", scripts as u64),
+            // 0 means unlimited.
+            number_field("maxmemory", status.state_bytes_max.unwrap_or(0)),
+            text_field("maxmemory_policy", "noeviction"),
         ];
         sections.push(("Memory", memory));
     }
     sections.push((
         "Replication",
-        match shared.serves() {
-            true => vec![word("role", "master"), figure("connected_slaves", 0)],
-            false => vec![word("role", "slave"), word("master_link_status", "down")],
+        match shared.is_serving() {
+            true => vec![text_field("role", "master"), number_field("connected_slaves", 0)],
+            false => vec![text_field("role", "slave"), text_field("master_link_status", "down")],
         },
     ));
     sections.push(("CPU", cpu()));
-    sections.push(("Cluster", vec![figure("cluster_enabled", 0)]));
+    sections.push(("Cluster", vec![number_field("cluster_enabled", 0)]));
     let errors =
         shared.errors().iter().map(|(kind, count)| format!("errorstat_{kind}:count={count}")).collect();
     sections.push(("Errorstats", errors));
-    // One that cannot say it by database still knows how many there are.
+    // Without sizes per database, report the total as database 0.
     let all = [[status.map_or(0, |status| status.keys), 0]];
     let sizes = if sizes.is_empty() { &all } else { sizes };
     let sizes = sizes.iter().enumerate().filter(|(_, [keys, _])| *keys > 0);
@@ -136,19 +142,19 @@ pub(super) fn text(shared: &Shared, status: Option<&Status>, sizes: &[[u64; 2]],
         .map(|(database, [keys, expires])| format!("db{database}:keys={keys},expires={expires},avg_ttl=0"));
     sections.push(("Keyspace", sizes.collect()));
 
-    let asked = sections.into_iter().filter(|(name, _)| is_asked(name));
-    let texts = asked.map(|(name, lines)| {
+    let requested = sections.into_iter().filter(|(name, _)| is_requested(name));
+    let texts = requested.map(|(name, lines)| {
         let lines: String = lines.iter().map(|line| format!("{line}\r\n")).collect();
         format!("# {name}\r\n{lines}")
     });
     texts.collect::<Vec<_>>().join("\r\n")
 }
 
-/// Seconds that the process has taken.
+/// Returns the lines that report the process's CPU time.
 fn cpu() -> Vec<String> {
     // SAFETY: all-zero is a valid rusage.
     let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
-    // SAFETY: a valid pointer; asking for oneself cannot fail.
+    // SAFETY: the pointer is valid, and the call cannot fail for `RUSAGE_SELF`.
     unsafe { libc::getrusage(libc::RUSAGE_SELF, &raw mut usage) };
     let times = [("sys", usage.ru_stime), ("user", usage.ru_utime)];
     times.map(|(name, time)| format!("used_cpu_{name}:{}.{:06}", time.tv_sec, time.tv_usec)).into()

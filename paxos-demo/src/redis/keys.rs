@@ -1,6 +1,6 @@
-//! KEYS and RANDOMKEY: walks through the keys of a database, in steps that hold up nobody. What comes and goes meanwhile is met or not.
+//! KEYS and RANDOMKEY. They scan in short steps to avoid blocking other clients, so they may miss concurrent changes.
 
-use super::options::NOTHING;
+use super::options::MATCH_NOTHING;
 use super::outcome::Refusal;
 use super::pipeline::Pipeline;
 use super::wire::Reply;
@@ -9,59 +9,60 @@ use crate::store::{Command, Outcome, READ_RESULT_BYTES_MAX, SCAN_KEYS_MAX};
 
 const TOO_MANY: Refusal = Refusal::Plain("ERR too many keys for one reply; iterate with SCAN");
 
-/// Answers KEYS, which has a pattern, or RANDOMKEY.
-pub async fn answer(pipeline: &mut Pipeline, database: u8, rest: &[&[u8]]) -> Result<Reply, Refusal> {
-    let [pattern] = rest else { return any(pipeline, database).await };
-    let keys =
-        all(pipeline, database, if pattern.is_empty() { NOTHING } else { pattern }).await?.ok_or(TOO_MANY)?;
+/// Executes KEYS if there is a pattern, and RANDOMKEY otherwise.
+pub async fn execute(pipeline: &mut Pipeline, database: u8, args: &[&[u8]]) -> Result<Reply, Refusal> {
+    let [pattern] = args else { return random_key(pipeline, database).await };
+    let keys = matching(pipeline, database, if pattern.is_empty() { MATCH_NOTHING } else { pattern })
+        .await?
+        .ok_or(TOO_MANY)?;
     Ok(Reply::Array(keys.into_iter().map(Reply::Bulk).collect()))
 }
 
-/// The keys that are like a pattern, unless they are too many; all are like an empty one.
-pub async fn all(
+/// Returns the keys that match `pattern`, or `None` if there are too many. An empty pattern matches all keys.
+pub async fn matching(
     pipeline: &mut Pipeline,
     database: u8,
     pattern: &[u8],
 ) -> Result<Option<Vec<Vec<u8>>>, Refusal> {
-    let (mut all, mut cursor, mut bytes) = (Vec::new(), 0, 0);
+    let (mut matching, mut cursor, mut bytes) = (Vec::new(), 0, 0);
     loop {
-        let (next, keys) = step(pipeline, database, cursor, SCAN_KEYS_MAX as u32, pattern).await?;
+        let (next, keys) = scan(pipeline, database, cursor, SCAN_KEYS_MAX as u32, pattern).await?;
         bytes += keys.iter().map(|key| key.len() + 4).sum::<usize>();
         if bytes > READ_RESULT_BYTES_MAX {
             return Ok(None);
         }
-        all.extend(keys);
+        matching.extend(keys);
         if next == 0 {
-            return Ok(Some(all));
+            return Ok(Some(matching));
         }
         cursor = next;
     }
 }
 
-/// From any place to the end, and once more from the beginning.
-async fn any(pipeline: &mut Pipeline, database: u8) -> Result<Reply, Refusal> {
-    let (mut cursor, mut is_second) = (fastrand::u64(1..1 << 53), false);
+/// Scans from a random cursor to the first key, wrapping around once.
+async fn random_key(pipeline: &mut Pipeline, database: u8) -> Result<Reply, Refusal> {
+    let (mut cursor, mut has_wrapped) = (fastrand::u64(1..1 << 53), false);
     loop {
-        let (next, keys) = step(pipeline, database, cursor, 1, b"").await?;
+        let (next, keys) = scan(pipeline, database, cursor, 1, b"").await?;
         if let Some(key) = keys.into_iter().next() {
             return Ok(Reply::Bulk(key));
         }
-        if next == 0 && std::mem::replace(&mut is_second, true) {
+        if next == 0 && std::mem::replace(&mut has_wrapped, true) {
             return Ok(Reply::Null);
         }
         cursor = next;
     }
 }
 
-/// Some keys, and the place where the next ones begin.
-async fn step(
+/// Runs one scan step, and returns the next cursor and the keys.
+async fn scan(
     pipeline: &mut Pipeline,
     database: u8,
     cursor: u64,
     count: u32,
     pattern: &[u8],
 ) -> Result<(u64, Vec<Vec<u8>>), Refusal> {
-    let result = pipeline.ask(&Command::Scan { database, cursor, count, pattern }).await?;
+    let result = pipeline.request(&Command::Scan { database, cursor, count, pattern }).await?;
     match Outcome::parse(&result) {
         Ok(Outcome::Values(values)) => {
             let mut values = values.iter().flatten();

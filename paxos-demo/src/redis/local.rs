@@ -1,10 +1,9 @@
-//! What a connection is asked and answers by itself: greetings, settings, what clients want to know when
-//! they connect. It needs no replica.
+//! Commands that a connection answers itself, such as HELLO, AUTH, CLIENT and CONFIG.
 
 use super::databases;
 pub use super::info::Shared;
 use super::info::{self, REDIS_VERSION};
-use super::outcome::{Refusal, Rest, printable};
+use super::outcome::{Args, Refusal, printable};
 use super::script_cache::Scripts;
 use super::wire::{Protocol, Reply};
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use electrode_replica::core::status::Status;
 use electrode_replica::node::process::NodeStatus;
 
-/// The kind of error by which a Redis says that it is cut off from its master.
+/// Uses the error code of a Redis replica that has lost its master.
 const NOT_SERVING: &str =
     "MASTERDOWN this replica has no contact with a leader; try another replica, or retry later";
 const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
@@ -22,12 +21,12 @@ const NO_PASSWORD: &str = "ERR AUTH <password> called without any password confi
 const HELLO_FIRST: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
                            <pass> option can be used to authenticate the client and select the RESP protocol version at the same \
                            time";
-/// Said to whoever has not said a password.
+/// The error for an unauthenticated client.
 pub const NO_AUTH: &str = "NOAUTH Authentication required.";
-/// The only one.
+/// The only user name.
 const USER: &[u8] = b"default";
-/// How long a replica's word of itself holds for whoever only wants to know whether it is well.
-const STATUS_TIME: Duration = Duration::from_millis(500);
+/// How long PING and ROLE reuse the replica's last status.
+const STATUS_MAX_AGE: Duration = Duration::from_millis(500);
 const CLIENT_HELP: [&str; 6] = [
     "CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "GETNAME -- The name of the current connection.",
@@ -42,50 +41,50 @@ const CONFIG_HELP: [&str; 4] = [
     "HELP -- This help.",
     "RESETSTAT -- Sets the counters of INFO to zero.",
 ];
-/// Scripts can make up any number of them.
+/// Bounds the error counters, because scripts can invent error codes.
 const ERROR_KINDS_MAX: usize = 128;
-/// Longest name that a client may give itself.
+/// The longest client name.
 const NAME_BYTES_MAX: usize = 256;
-/// What CONFIG GET knows: nothing can be set, and these are asked for by benchmarks.
+/// The read-only settings that benchmark tools query with CONFIG GET.
 const SETTINGS: [(&str, &str); 3] = [("appendonly", "no"), ("databases", "16"), ("save", "")];
 
-/// What a connection remembers of its client.
+/// The per-connection state of a client.
 #[derive(Debug)]
 pub struct Client {
     shared: Arc<Shared>,
-    number: u64,
+    id: u64,
     name: Vec<u8>,
-    is_let_in: bool,
-    /// The database that it uses.
+    is_authenticated: bool,
+    /// The selected database.
     pub database: u8,
-    /// Which RESP it speaks.
+    /// The negotiated RESP version.
     pub protocol: Protocol,
-    /// What the replica last said of itself: for INFO.
+    /// The replica's last status, for INFO.
     pub status: Option<Status>,
-    /// For each database its keys, and those that expire: for INFO.
+    /// Each database's number of keys and of expiring keys, for INFO.
     pub sizes: Vec<[u64; 2]>,
 }
 
-/// What a request comes to.
+/// The result of handling a request locally.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Reply.
+    /// Send this reply.
     Reply(Reply),
-    /// Reply and close.
+    /// Send this reply and close the connection.
     Close(Reply),
-    /// A question for the group.
+    /// The request is not a local command.
     NotHere,
 }
 
 impl Client {
-    /// A new connection.
-    pub fn new(shared: Arc<Shared>, number: u64) -> Self {
-        let is_let_in = shared.passwords.is_open();
+    /// Creates the state of a new connection.
+    pub fn new(shared: Arc<Shared>, id: u64) -> Self {
+        let is_authenticated = shared.passwords.is_open();
         Self {
             shared,
-            number,
+            id,
             name: Vec::new(),
-            is_let_in,
+            is_authenticated,
             database: 0,
             protocol: Protocol::Resp2,
             status: None,
@@ -93,44 +92,44 @@ impl Client {
         }
     }
 
-    /// Whether it may ask for anything but to be let in.
-    pub fn is_let_in(&self) -> bool {
-        self.is_let_in
+    /// Returns whether the client has authenticated or needs no password.
+    pub fn is_authenticated(&self) -> bool {
+        self.is_authenticated
     }
 
-    /// What EVALSHA knows.
+    /// Returns the script cache.
     pub fn scripts(&self) -> &Scripts {
         &self.shared.scripts
     }
 
-    /// Index of the member that serves it.
+    /// Returns the index of the local member.
     pub fn replica(&self) -> usize {
         self.shared.replica
     }
 
-    /// Counts requests.
     pub(super) fn count_requests(&self, count: u64) {
         self.shared.commands.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Whether the replica is to be asked how it is before the answer: a health check wants to know, and nobody
-    /// needs it more than twice a second.
+    /// Returns whether the replica's status must be refreshed before command `name` is answered.
     pub fn wants_status(&self, name: &str) -> bool {
         match name {
             "info" => true,
-            "ping" | "role" => self.shared.said().as_ref().is_none_or(|(at, _)| at.elapsed() >= STATUS_TIME),
+            "ping" | "role" => {
+                self.shared.last_status().as_ref().is_none_or(|(at, _)| at.elapsed() >= STATUS_MAX_AGE)
+            }
             _ => false,
         }
     }
 
-    /// What the replica says of itself, if it answers.
+    /// Records the replica's status, or `None` if it did not respond.
     pub fn take_status(&mut self, status: Option<NodeStatus>) {
-        let serves = status.as_ref().is_some_and(|status| !status.node.cut_off);
-        *self.shared.said() = Some((Instant::now(), serves));
+        let is_serving = status.as_ref().is_some_and(|status| !status.node.cut_off);
+        *self.shared.last_status() = Some((Instant::now(), is_serving));
         self.status = status.map(|status| status.replica);
     }
 
-    /// Counts errors that were replied, by their first words.
+    /// Counts error replies by error code.
     pub(super) fn count_errors(&self, kinds: Vec<String>) {
         for kind in kinds {
             let mut errors = self.shared.errors();
@@ -140,16 +139,16 @@ impl Client {
         }
     }
 
-    pub(super) fn ping(&self, rest: Rest<'_>) -> Result<Reply, Refusal> {
-        match rest {
-            _ if !self.shared.serves() => Err(Refusal::Plain(NOT_SERVING)),
+    pub(super) fn ping(&self, args: Args<'_>) -> Result<Reply, Refusal> {
+        match args {
+            _ if !self.shared.is_serving() => Err(Refusal::Plain(NOT_SERVING)),
             [text] => Ok(Reply::Bulk(text.to_vec())),
             _ => Ok(Reply::Simple("PONG")),
         }
     }
 
     pub(super) fn role(&self) -> Reply {
-        Reply::Array(match self.shared.serves() {
+        Reply::Array(match self.shared.is_serving() {
             true => vec![bulk("master"), Reply::Integer(0), Reply::Array(Vec::new())],
             false => {
                 vec![bulk("slave"), bulk("none"), Reply::Integer(0), bulk("connect"), Reply::Integer(-1)]
@@ -157,38 +156,38 @@ impl Client {
         })
     }
 
-    pub(super) fn info(&self, sections: Rest<'_>) -> Reply {
-        bulk(&info::text(&self.shared, self.status.as_ref(), &self.sizes, sections))
+    pub(super) fn info(&self, sections: Args<'_>) -> Reply {
+        bulk(&info::render(&self.shared, self.status.as_ref(), &self.sizes, sections))
     }
 
-    pub(super) fn auth(&mut self, rest: Rest<'_>) -> Result<Reply, Refusal> {
-        match rest {
+    pub(super) fn auth(&mut self, args: Args<'_>) -> Result<Reply, Refusal> {
+        match args {
             [user, password] => self.authenticate(user, password),
             _ if self.shared.passwords.is_open() => Err(Refusal::Plain(NO_PASSWORD)),
-            _ => self.authenticate(USER, rest[0]),
+            _ => self.authenticate(USER, args[0]),
         }
     }
 
-    pub(super) fn select(&mut self, rest: Rest<'_>) -> Result<Reply, Refusal> {
-        self.database = databases::chosen(rest[0])?;
+    pub(super) fn select(&mut self, args: Args<'_>) -> Result<Reply, Refusal> {
+        self.database = databases::parse_database(args[0])?;
         Ok(Reply::OK)
     }
 
     pub(super) fn reset(&mut self) -> Reply {
-        *self = Self::new(Arc::clone(&self.shared), self.number);
+        *self = Self::new(Arc::clone(&self.shared), self.id);
         Reply::Simple("RESET")
     }
 
-    pub(super) fn config(&self, rest: Rest<'_>) -> Result<Reply, Refusal> {
-        let (word, patterns) = (&*lower(rest[0]), &rest[1..]);
-        match (word, patterns) {
+    pub(super) fn config(&self, args: Args<'_>) -> Result<Reply, Refusal> {
+        let (subcommand, patterns) = (&*lower(args[0]), &args[1..]);
+        match (subcommand, patterns) {
             ("get", [_, ..]) => {
-                let asked = |name: &str| {
+                let is_requested = |name: &str| {
                     patterns
                         .iter()
                         .any(|pattern| *pattern == b"*" || pattern.eq_ignore_ascii_case(name.as_bytes()))
                 };
-                let found = SETTINGS.iter().filter(|(name, _)| asked(name));
+                let found = SETTINGS.iter().filter(|(name, _)| is_requested(name));
                 Ok(Reply::Map(found.map(|(name, value)| (*name, bulk(value))).collect()))
             }
             ("get", []) => Err(Refusal::Plain("ERR wrong number of arguments for 'config|get' command")),
@@ -202,37 +201,37 @@ impl Client {
                 self.shared.commands.store(0, Ordering::Relaxed);
                 Ok(Reply::OK)
             }
-            _ => Err(unknown_subcommand("CONFIG", word)),
+            _ => Err(unknown_subcommand("CONFIG", subcommand)),
         }
     }
 
     /// `HELLO [version [AUTH user password] [SETNAME name]]`.
     pub(super) fn hello(&mut self, rest: &[&[u8]]) -> Result<Reply, Refusal> {
-        let (protocol, mut words) = match rest {
+        let (protocol, mut options) = match rest {
             [] => (self.protocol, rest),
-            [b"2", words @ ..] => (Protocol::Resp2, words),
-            [b"3", words @ ..] => (Protocol::Resp3, words),
+            [b"2", options @ ..] => (Protocol::Resp2, options),
+            [b"3", options @ ..] => (Protocol::Resp3, options),
             _ => return Err(Refusal::Plain("NOPROTO unsupported protocol version")),
         };
         let mut name = None;
         loop {
-            words = match words {
+            options = match options {
                 [] => break,
-                [word, user, password, rest @ ..] if lower(word) == "auth" => {
+                [option, user, password, rest @ ..] if lower(option) == "auth" => {
                     self.authenticate(user, password)?;
                     rest
                 }
-                [word, said, rest @ ..] if lower(word) == "setname" => {
-                    name = Some(said);
+                [option, value, rest @ ..] if lower(option) == "setname" => {
+                    name = Some(value);
                     rest
                 }
-                [word, ..] => {
-                    let word = printable(word);
-                    return Err(Refusal::Said(format!("ERR Syntax error in HELLO option '{word}'")));
+                [option, ..] => {
+                    let option = printable(option);
+                    return Err(Refusal::Said(format!("ERR Syntax error in HELLO option '{option}'")));
                 }
             };
         }
-        if !self.is_let_in {
+        if !self.is_authenticated {
             return Err(Refusal::Plain(HELLO_FIRST));
         }
         if let Some(name) = name {
@@ -243,36 +242,37 @@ impl Client {
             ("server", bulk("redis")),
             ("version", bulk(REDIS_VERSION)),
             ("proto", Reply::Integer(if protocol == Protocol::Resp3 { 3 } else { 2 })),
-            ("id", Reply::Integer(self.number as i64)),
+            ("id", Reply::Integer(self.id as i64)),
             ("mode", bulk("standalone")),
-            ("role", bulk(if self.shared.serves() { "master" } else { "slave" })),
+            ("role", bulk(if self.shared.is_serving() { "master" } else { "slave" })),
             ("modules", Reply::Array(Vec::new())),
         ]))
     }
 
-    /// Where there are no passwords any will do, as with Redis.
+    /// As in Redis, any password is accepted if none is configured.
     fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Result<Reply, Refusal> {
-        let is_right = self.shared.passwords.has(password);
-        if !is_right.map_err(|error| Refusal::Said(format!("ERR {error}")))? || user != USER {
+        let is_valid = self.shared.passwords.has(password);
+        if !is_valid.map_err(|error| Refusal::Said(format!("ERR {error}")))? || user != USER {
             return Err(Refusal::Plain("WRONGPASS invalid username-password pair or user is disabled."));
         }
-        self.is_let_in = true;
+        self.is_authenticated = true;
         Ok(Reply::OK)
     }
 
-    pub(super) fn client(&mut self, rest: Rest<'_>) -> Result<Reply, Refusal> {
-        let (word, rest) = (&*lower(rest[0]), &rest[1..]);
-        Ok(match (word, rest) {
-            ("setinfo", [what, said]) => {
-                let what = lower(what);
-                if !matches!(what.as_str(), "lib-name" | "lib-ver") {
+    pub(super) fn client(&mut self, args: Args<'_>) -> Result<Reply, Refusal> {
+        let (subcommand, args) = (&*lower(args[0]), &args[1..]);
+        Ok(match (subcommand, args) {
+            ("setinfo", [attribute, value]) => {
+                let attribute = lower(attribute);
+                if !matches!(attribute.as_str(), "lib-name" | "lib-ver") {
                     return Err(Refusal::Said(format!(
                         "ERR Unrecognized option '{}'",
-                        printable(what.as_bytes())
+                        printable(attribute.as_bytes())
                     )));
                 }
-                if !said.iter().all(u8::is_ascii_graphic) {
-                    let text = format!("ERR {what} cannot contain spaces, newlines or special characters.");
+                if !value.iter().all(u8::is_ascii_graphic) {
+                    let text =
+                        format!("ERR {attribute} cannot contain spaces, newlines or special characters.");
                     return Err(Refusal::Said(text));
                 }
                 Reply::OK
@@ -284,12 +284,12 @@ impl Client {
             }
             ("getname", []) if self.name.is_empty() => Reply::Null,
             ("getname", []) => Reply::Bulk(self.name.clone()),
-            ("id", []) => Reply::Integer(self.number as i64),
+            ("id", []) => Reply::Integer(self.id as i64),
             ("setinfo" | "setname" | "getname" | "id", _) => {
-                let text = format!("ERR wrong number of arguments for 'client|{word}' command");
+                let text = format!("ERR wrong number of arguments for 'client|{subcommand}' command");
                 return Err(Refusal::Said(text));
             }
-            _ => return Err(unknown_subcommand("CLIENT", word)),
+            _ => return Err(unknown_subcommand("CLIENT", subcommand)),
         })
     }
 
@@ -308,10 +308,10 @@ fn bulk(text: &str) -> Reply {
     Reply::Bulk(text.as_bytes().to_vec())
 }
 
-pub(super) fn command(rest: Rest<'_>) -> Result<Reply, Refusal> {
-    match rest.first().map(|word| lower(word)).as_deref() {
+pub(super) fn command(args: Args<'_>) -> Result<Reply, Refusal> {
+    match args.first().map(|subcommand| lower(subcommand)).as_deref() {
         Some("count") => Ok(Reply::Integer(0)),
-        // redis-cli asks when it starts, and shows its own help if there is none.
+        // redis-cli sends this at startup, and falls back to its built-in help on an error.
         Some("docs") => Err(unknown_subcommand("COMMAND", "docs")),
         _ => Ok(Reply::Array(Vec::new())),
     }
@@ -321,16 +321,16 @@ pub(super) fn time_of_day() -> Reply {
     time(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
-/// A time since 1970, as TIME tells it.
+/// Formats a Unix time as the reply to TIME.
 pub(super) fn time(now: Duration) -> Reply {
     Reply::Array(vec![bulk(&now.as_secs().to_string()), bulk(&now.subsec_micros().to_string())])
 }
 
-fn unknown_subcommand(command: &str, word: &str) -> Refusal {
-    let word = printable(word.as_bytes());
-    Refusal::Said(format!("ERR unknown subcommand '{word}'. Try {command} HELP."))
+fn unknown_subcommand(command: &str, subcommand: &str) -> Refusal {
+    let subcommand = printable(subcommand.as_bytes());
+    Refusal::Said(format!("ERR unknown subcommand '{subcommand}'. Try {command} HELP."))
 }
 
-fn lower(word: &[u8]) -> String {
-    String::from_utf8_lossy(&word.to_ascii_lowercase()).into_owned()
+fn lower(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(&bytes.to_ascii_lowercase()).into_owned()
 }

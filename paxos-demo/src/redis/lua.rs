@@ -1,4 +1,4 @@
-//! One run of a script. It finds nothing but its sandbox.
+//! Runs Lua scripts, which can access nothing but their sandbox.
 
 mod budget;
 mod interpreter;
@@ -21,49 +21,48 @@ use super::sandbox::Sandbox;
 use super::wire::Reply;
 use crate::store::scripting::SOURCE_BYTES_MAX;
 
-/// What Lua and conversions take of a thread's stack, with room to spare.
+/// A thread stack size that is ample for Lua and the recursive value conversions.
 pub const STACK_BYTES: usize = 8 << 20;
 const NAME: &str = "@user_script";
-/// What a script may take.
+/// The memory limit of a script.
 const MEMORY_BYTES: usize = 64 << 20;
 
-/// A script and what its client gave it.
+/// A script with its arguments.
 #[derive(Debug)]
 pub struct Script {
-    /// Its text.
     pub source: Arc<[u8]>,
-    /// The database that its client uses.
+    /// The client's selected database.
     pub database: u8,
     /// `KEYS`.
     pub keys: Vec<Vec<u8>>,
     /// `ARGV`.
     pub arguments: Vec<Vec<u8>>,
-    /// Whether it may write.
+    /// Whether the script may write.
     pub writes: bool,
 }
 
-/// A first line that begins with `#!`, and what is Lua.
-pub fn split(source: &[u8]) -> (&[u8], &[u8]) {
+/// Splits `source` into an optional `#!` line and the Lua code.
+pub fn split_shebang(source: &[u8]) -> (&[u8], &[u8]) {
     let line = source.iter().take_while(|byte| **byte != b'\n');
     source.split_at(if source.starts_with(b"#!") { line.count() } else { 0 })
 }
 
-/// Whether it is a script at all.
+/// Checks the syntax of a script.
 pub fn check(source: &[u8]) -> Result<(), Refusal> {
     let lua = Lua::new_with(StdLib::NONE, LuaOptions::default());
     lua.and_then(|lua| compile(&lua, source).map(drop)).map_err(|error| Refusal::Said(error_text(&error)))
 }
 
-/// Never bytecode, which Lua believes.
+/// Compiles source text. Bytecode is rejected, because Lua does not verify it.
 fn compile(lua: &Lua, source: &[u8]) -> mlua::Result<Function> {
     if source.len() > SOURCE_BYTES_MAX {
         return Err(mlua::Error::runtime(format!(
             "a script is limited to {SOURCE_BYTES_MAX} bytes: pass data as arguments"
         )));
     }
-    // The parser does not keep the name from being collected.
+    // The parser does not protect the chunk name from garbage collection.
     let _held = lua.create_string(NAME)?;
-    lua.load(split(source).1).set_name(NAME).set_mode(ChunkMode::Text).into_function()
+    lua.load(split_shebang(source).1).set_name(NAME).set_mode(ChunkMode::Text).into_function()
 }
 
 fn error_text(error: &mlua::Error) -> String {
@@ -84,7 +83,7 @@ fn first_line(error: &mlua::Error) -> String {
         .to_owned()
 }
 
-/// Runs it on this thread. An error of its own is a reply; it is refused if it goes beyond a limit.
+/// Runs a script on this thread. A script error becomes an error reply, and an exceeded limit becomes `Err`.
 pub fn run(script: &Script, sandbox: &mut Sandbox, budget: &Budget) -> Result<Reply, Refusal> {
     (sandbox.database, sandbox.is_read_only) = (script.database, !script.writes);
     let reply = interpreter::execute(script, sandbox, budget);
@@ -98,5 +97,5 @@ pub fn run(script: &Script, sandbox: &mut Sandbox, budget: &Budget) -> Result<Re
 }
 
 fn too_large() -> Refusal {
-    Refusal::beyond(format_args!("use {MEMORY_BYTES} bytes of memory"))
+    Refusal::limit_exceeded(format_args!("use {MEMORY_BYTES} bytes of memory"))
 }

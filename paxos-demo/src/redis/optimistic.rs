@@ -1,7 +1,8 @@
-//! Optimistic execution of what the group has no command for: scripts, composed commands and large transactions.
+//! Optimistic execution of requests that have no store command: scripts, composed commands and large transactions.
 //!
-//! A request runs here, on copies of its keys, which an op has begun to watch. The group applies the effects as one op if none of the
-//! keys has changed. Otherwise the request runs again. No script can therefore stall a replica or make it diverge.
+//! A request watches its keys and runs on local copies of them. The group applies the effects as one op if
+//! none of the keys has changed. Otherwise the request runs again. A script therefore cannot stall a replica
+//! or make it diverge.
 //!
 //! Requests that wait for the same key ([`queue`]) share a [`round`]: they run in order on the same copies, and commit together.
 
@@ -23,48 +24,51 @@ use super::wire::Reply;
 use crate::store::Watched;
 
 /// Conflicts after which a request fails.
-const TRIES: u32 = 100;
-/// The same if it walks through all keys each time, or has been trying for [`RETRY_TIME`].
-const SLOW_TRIES: u32 = 10;
+const CONFLICTS_MAX: u32 = 100;
+/// The lower limit for a request that scans all keys, or has been retrying for [`RETRY_TIME`].
+const SLOW_CONFLICTS_MAX: u32 = 10;
 const RETRY_TIME: Duration = Duration::from_secs(10);
-/// How often a request is executed to find keys that it did not name.
-const SEARCHES: u32 = 100;
-/// Keys that it reads, and patterns by which it lists keys.
+/// How often a request may run to discover keys that it did not declare.
+const DISCOVERY_RUNS_MAX: u32 = 100;
+/// The limits on the keys that a request reads, and on the patterns by which it lists keys.
 const KEYS_MAX: usize = 32_768;
 const LISTINGS_MAX: usize = 16;
 
-/// Has one step executed.
-pub async fn one(scheduler: &Scheduler, pipeline: &mut Pipeline, step: Step) -> Result<Reply, Refusal> {
-    if let Step::Said(reply) = step {
+pub async fn execute_one(
+    scheduler: &Scheduler,
+    pipeline: &mut Pipeline,
+    step: Step,
+) -> Result<Reply, Refusal> {
+    if let Step::Answered(reply) = step {
         return Ok(reply);
     }
-    let replies = together(scheduler, pipeline, vec![step], &Watched::default()).await?;
+    let replies = execute_all(scheduler, pipeline, vec![step], &Watched::default()).await?;
     Ok(replies.into_iter().flatten().next().unwrap_or(Reply::Null))
 }
 
-/// Has all of them executed as one, unless something that the client watches has changed: then there are no replies.
-pub async fn together(
+/// Executes the steps atomically. Returns `None` if a key that the client watches has changed.
+pub async fn execute_all(
     scheduler: &Scheduler,
     pipeline: &mut Pipeline,
     steps: Vec<Step>,
-    by_client: &Watched,
+    watched: &Watched,
 ) -> Result<Option<Vec<Reply>>, Refusal> {
     pipeline.read_from(None);
-    let mut attempt = Arc::new(Attempt::new(steps, by_client.clone(), pipeline.client().clone()));
-    let mut searches = 0;
+    let mut attempt = Arc::new(Attempt::new(steps, watched.clone(), pipeline.client().clone()));
+    let mut discovery_runs = 0;
     loop {
-        check_limits(&attempt, searches)?;
+        check_limits(&attempt, discovery_runs)?;
         match scheduler.execute(pipeline, &attempt).await {
             Verdict::Done(replies) => return Ok(Some(replies)),
             Verdict::Failed(refusal) => return Err(refusal),
             Verdict::Deferred => {}
             Verdict::RunAlone => Arc::make_mut(&mut attempt).runs_alone = true,
             Verdict::Needs(more) => {
-                searches += 1;
+                discovery_runs += 1;
                 Arc::make_mut(&mut attempt).needs.extend(&more);
             }
             Verdict::Conflict(duration) => {
-                if !by_client.is_empty() && !round::is_unchanged(pipeline, by_client).await? {
+                if !watched.is_empty() && !round::is_unchanged(pipeline, watched).await? {
                     return Ok(None);
                 }
                 let next = Arc::make_mut(&mut attempt);
@@ -78,21 +82,25 @@ pub async fn together(
     }
 }
 
-fn check_limits(attempt: &Attempt, searches: u32) -> Result<(), Refusal> {
+fn check_limits(attempt: &Attempt, discovery_runs: u32) -> Result<(), Refusal> {
     let Attempt { needs, conflicts, since, .. } = attempt;
-    let searches_max = if since.elapsed() > RETRY_TIME { SLOW_TRIES } else { SEARCHES };
+    let runs_max = if since.elapsed() > RETRY_TIME { SLOW_CONFLICTS_MAX } else { DISCOVERY_RUNS_MAX };
     if needs.keys.len() > KEYS_MAX {
-        Err(Refusal::beyond(format_args!("read or delete {KEYS_MAX} keys")))
+        Err(Refusal::limit_exceeded(format_args!("read or delete {KEYS_MAX} keys")))
     } else if needs.listings.len() > LISTINGS_MAX {
-        Err(Refusal::beyond(format_args!("list keys by {LISTINGS_MAX} patterns")))
-    } else if !needs.listings.is_empty() && (*conflicts >= SLOW_TRIES || searches >= searches_max) {
+        Err(Refusal::limit_exceeded(format_args!("list keys by {LISTINGS_MAX} patterns")))
+    } else if !needs.listings.is_empty() && (*conflicts >= SLOW_CONFLICTS_MAX || discovery_runs >= runs_max) {
         Err(Refusal::Said(format!(
             "TRYAGAIN concurrent writes changed the listed keys, and the limit of {} runs is reached; nothing was applied",
-            if searches >= searches_max { searches_max } else { SLOW_TRIES }
+            if discovery_runs >= runs_max { runs_max } else { SLOW_CONFLICTS_MAX }
         )))
-    } else if searches == SEARCHES {
-        Err(Refusal::beyond(format_args!("run {SEARCHES} times to find keys that are not declared in KEYS")))
-    } else if *conflicts == TRIES || (*conflicts >= SLOW_TRIES && since.elapsed() > RETRY_TIME) {
+    } else if discovery_runs == DISCOVERY_RUNS_MAX {
+        Err(Refusal::limit_exceeded(format_args!(
+            "run {DISCOVERY_RUNS_MAX} times to find keys that are not declared in KEYS"
+        )))
+    } else if *conflicts == CONFLICTS_MAX
+        || (*conflicts >= SLOW_CONFLICTS_MAX && since.elapsed() > RETRY_TIME)
+    {
         Err(Refusal::Plain(
             "TRYAGAIN too many conflicts with concurrent writes to these keys; nothing was applied",
         ))

@@ -4,14 +4,14 @@ use super::wire::Reply;
 use crate::store::databases::database_of;
 use crate::store::{CommandError, Failure, Outcome};
 
-/// What follows the name of a command.
-pub type Rest<'a> = &'a [&'a [u8]];
+/// The arguments after a command's name.
+pub type Args<'a> = &'a [&'a [u8]];
 
-/// Whoever needs the keys to be as they were has to be told before anything is done.
+/// The error for a command that the group's protocol version does not allow yet.
 pub const TOO_NEW: &str = "ERR this command requires that every replica runs a release that supports it and has been reachable since \
  the leader started";
 
-/// How an outcome is told.
+/// How an outcome is converted into a reply.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Shape {
     /// OK, or nil if a condition did not hold.
@@ -22,28 +22,28 @@ pub enum Shape {
     Integer,
     /// 1 for done, 0 for absent.
     Flag,
-    /// Milliseconds, told as seconds.
+    /// Milliseconds, rounded to seconds.
     Seconds,
     /// The values.
     Array,
-    /// What kind of value a key has: there is one.
+    /// The reply to TYPE: `string` or `none`.
     Type,
-    /// A place, and the keys before it.
+    /// The reply to SCAN: the next cursor and the keys.
     Keys,
-    /// The value from one byte to another, these included; negative ones count from its end.
+    /// An inclusive byte range of the value. Negative indexes count from the end.
     Range(i64, i64),
 }
 
-/// Why a request is not even sent to the group.
+/// An error that the front end reports for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// No such command.
     Unknown,
     /// Too few arguments, or too many.
     Arity,
-    /// A fixed text.
+    /// A static message.
     Plain(&'static str),
-    /// A text.
+    /// A formatted message.
     Said(String),
 }
 
@@ -54,9 +54,9 @@ impl From<CommandError> for Refusal {
 }
 
 impl Refusal {
-    /// The error for an optimistic execution that exceeds the limit `may`.
-    pub(super) fn beyond(may: std::fmt::Arguments<'_>) -> Self {
-        Self::Said(format!("ERR limit exceeded: scripts and transactions may {may}; nothing was applied"))
+    /// Returns the error for an optimistic execution that exceeds `limit`.
+    pub(super) fn limit_exceeded(limit: std::fmt::Arguments<'_>) -> Self {
+        Self::Said(format!("ERR limit exceeded: scripts and transactions may {limit}; nothing was applied"))
     }
 
     pub(super) fn starts_with(&self, prefix: &str) -> bool {
@@ -72,7 +72,7 @@ impl Refusal {
         ["TRYAGAIN ", "UNKNOWN ", "BUSY "].iter().any(|prefix| self.starts_with(prefix))
     }
 
-    /// For an op that only prepares a commit: whatever became of it, no key has changed.
+    /// Turns an unknown outcome into TRYAGAIN. This is valid for ops that only prepare a commit, because they change no key.
     pub(super) fn before_commit(self) -> Self {
         match self.starts_with("UNKNOWN ") {
             true => Self::Plain("TRYAGAIN the group does not respond; nothing was applied"),
@@ -80,7 +80,7 @@ impl Refusal {
         }
     }
 
-    /// What is said, kind first.
+    /// Returns the error message, which starts with its code.
     pub fn text(self, name: &str, arguments: &[&[u8]]) -> String {
         match self {
             Self::Unknown => unknown_command(arguments),
@@ -92,7 +92,7 @@ impl Refusal {
 }
 
 impl Shape {
-    /// The reply that tells an outcome.
+    /// Converts the outcome of command `name` into a reply.
     pub fn reply(self, name: &str, outcome: Outcome<'_>) -> Reply {
         let bulk = |value: &[u8]| Reply::Bulk(value.to_vec());
         match (self, outcome) {
@@ -142,13 +142,13 @@ fn failure_text(name: &str, failure: Failure) -> String {
     }
 }
 
-/// In the words of Redis 7, but for the arguments: one may be a password, and errors end in logs.
+/// Uses Redis 7's wording but omits the arguments, because they may contain a password and errors get logged.
 fn unknown_command(arguments: &[&[u8]]) -> String {
     let name = arguments.first().copied().unwrap_or_default();
     format!("ERR unknown command '{}', with args beginning with: ", printable(name))
 }
 
-/// At most 128 bytes, on one line: an error ends with its line.
+/// Returns at most 128 bytes without control characters, because a line break would end the error reply.
 pub(super) fn printable(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(128)]);
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
@@ -160,13 +160,13 @@ mod tests {
     use crate::redis::catalog::translate;
 
     fn refused(line: &str) -> String {
-        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let name = line.split(' ').next().unwrap();
-        translate(name, &words[1..]).expect_err("refused").text(name, &words)
+        translate(name, &args[1..]).expect_err("refused").text(name, &args)
     }
 
     #[test]
-    fn errors_are_redis_own() {
+    fn errors_match_redis() {
         assert_eq!(refused("foo s3cret"), "ERR unknown command 'foo', with args beginning with: ");
         assert_eq!(refused("foo"), "ERR unknown command 'foo', with args beginning with: ");
         for line in ["get", "get a b", "set k", "mset k", "mset k v l", "dbsize x", "ttl", "expire k"] {
@@ -183,8 +183,8 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_that_of_redis() {
-        for (from, to, part) in [
+    fn getrange_matches_redis() {
+        for (from, to, expected) in [
             (0, 3, "This"),
             (0, -1, "This is a string"),
             (-3, -1, "ing"),
@@ -196,13 +196,13 @@ mod tests {
             (16, 20, ""),
             (i64::MIN, i64::MAX, "This is a string"),
         ] {
-            assert_eq!(range(b"This is a string", from, to), part.as_bytes(), "{from} {to}");
+            assert_eq!(range(b"This is a string", from, to), expected.as_bytes(), "{from} {to}");
         }
         assert_eq!(range(b"", 0, -1), b"");
     }
 
     #[test]
-    fn seconds_are_rounded_as_redis_rounds() {
+    fn ttl_rounding_matches_redis() {
         let seconds = |ms| Shape::Seconds.reply("ttl", Outcome::Integer(ms));
         for (ms, expected) in [(-2, -2), (-1, -1), (0, 0), (499, 0), (500, 1), (1499, 1), (10_000, 10)] {
             assert_eq!(seconds(ms), Reply::Integer(expected));

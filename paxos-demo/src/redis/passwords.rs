@@ -1,7 +1,7 @@
-//! Who is let in: whoever knows a line of a file.
+//! Password authentication from a file with one password per line.
 //!
-//! The file is read whenever a client says a password, so a new one holds at once. Two lines are two passwords, for as long as it takes to
-//! tell all clients.
+//! The file is read on every authentication, so changes apply at once. To rotate a password, list both until
+//! all clients have switched.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -14,9 +14,9 @@ use zeroize::Zeroizing;
 /// Longer files are not read.
 const FILE_BYTES_MAX: u64 = 16 * 1024;
 /// The permissions that are refused. The group may read, because that is how Kubernetes and systemd provide secrets.
-const OTHERS: u32 = 0o037;
+const FORBIDDEN_MODE_BITS: u32 = 0o037;
 
-/// Where the passwords of a listener are.
+/// A server's password file. By default there is none, and no password is required.
 #[derive(Clone, Debug, Default)]
 pub struct Passwords {
     path: Option<PathBuf>,
@@ -24,18 +24,18 @@ pub struct Passwords {
     warning: Arc<Mutex<Option<String>>>,
 }
 
-/// Why there are none.
+/// An error loading a password file.
 #[derive(Debug, thiserror::Error)]
 pub enum PasswordError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("cannot read the passwords in {}: {source}; the file must be readable by the user that the replica runs as", path.display())]
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Others may read or write it.
+    /// Other users can access the file.
     #[error("{} is accessible to other users (mode {mode:04o}): chmod 600 it, and change the passwords if it may have been read", path.display())]
     Exposed {
         /// The file.
@@ -43,7 +43,7 @@ pub enum PasswordError {
         /// Its permissions.
         mode: u32,
     },
-    /// It is no list of passwords.
+    /// The file is not a valid list of passwords.
     #[error("{}: {reason}", path.display())]
     NoPassword {
         /// The file.
@@ -54,7 +54,7 @@ pub enum PasswordError {
 }
 
 impl Passwords {
-    /// Those in a file, which has to have some.
+    /// Uses the file at `path`, which must contain at least one password.
     pub fn in_file(path: &Path) -> Result<Self, PasswordError> {
         let passwords = Self { path: Some(path.to_owned()), ..Self::default() };
         passwords.read_and_warn(path)?;
@@ -77,19 +77,20 @@ impl Passwords {
         Ok(text)
     }
 
-    /// Whether anybody is let in.
+    /// Returns whether clients need no password.
     pub fn is_open(&self) -> bool {
         self.path.is_none()
     }
 
-    /// Whether this is a password. How long that takes says nothing but how long they are.
-    pub fn has(&self, said: &[u8]) -> Result<bool, PasswordError> {
+    /// Checks a password. The time that this takes reveals only the passwords' lengths.
+    pub fn has(&self, candidate: &[u8]) -> Result<bool, PasswordError> {
         let Some(path) = &self.path else { return Ok(true) };
         let lines = self.read_and_warn(path)?;
-        let is_said = |line: &[u8]| {
-            line.len() == said.len() && line.iter().zip(said).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0
+        let matches = |line: &[u8]| {
+            line.len() == candidate.len()
+                && line.iter().zip(candidate).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0
         };
-        Ok(passwords(&lines).fold(false, |found, line| found | is_said(line.as_bytes())))
+        Ok(passwords(&lines).fold(false, |found, line| found | matches(line.as_bytes())))
     }
 }
 
@@ -112,27 +113,28 @@ fn comment_warning(path: &Path, text: &str) -> Option<String> {
 
 fn read(path: &Path) -> Result<Zeroizing<String>, PasswordError> {
     let failed = |source| PasswordError::Read { path: path.to_owned(), source };
-    let about = std::fs::metadata(path).map_err(failed)?;
-    let wrong = |reason: &str| PasswordError::NoPassword { path: path.to_owned(), reason: reason.to_owned() };
-    // A pipe would have everybody wait.
-    if !about.is_file() || about.len() > FILE_BYTES_MAX {
-        return Err(wrong("not a regular file, or too large: expected one password per line"));
+    let metadata = std::fs::metadata(path).map_err(failed)?;
+    let invalid =
+        |reason: &str| PasswordError::NoPassword { path: path.to_owned(), reason: reason.to_owned() };
+    // Reading a pipe could block all connections.
+    if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
+        return Err(invalid("not a regular file, or too large: expected one password per line"));
     }
-    if about.mode() & OTHERS != 0 {
-        return Err(PasswordError::Exposed { path: path.to_owned(), mode: about.mode() & 0o7777 });
+    if metadata.mode() & FORBIDDEN_MODE_BITS != 0 {
+        return Err(PasswordError::Exposed { path: path.to_owned(), mode: metadata.mode() & 0o7777 });
     }
-    // Room for it is made once: bytes that grow leave copies behind, which nobody wipes.
+    // Allocate once, because growing the buffer would leave unzeroed copies.
     let mut text = Zeroizing::new(String::with_capacity(FILE_BYTES_MAX as usize));
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
     if read.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData) || text.contains('\0') {
-        return Err(wrong("invalid encoding: save the file as UTF-8"));
+        return Err(invalid("invalid encoding: save the file as UTF-8"));
     }
     read.map_err(failed)?;
     if let Some(line) = text.lines().position(|line| line.trim() != line) {
-        return Err(wrong(&format!("line {} has leading or trailing whitespace", line + 1)));
+        return Err(invalid(&format!("line {} has leading or trailing whitespace", line + 1)));
     }
     if passwords(&text).next().is_none() {
-        return Err(wrong("the file contains no password: write one per line"));
+        return Err(invalid("the file contains no password: write one per line"));
     }
     Ok(text)
 }
@@ -144,37 +146,37 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn every_line_is_a_password_however_it_was_saved() {
+    fn password_file_is_parsed_and_validated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("passwords");
-        let keep = |bytes: &[u8]| {
+        let save = |bytes: &[u8]| {
             write(&path, bytes).unwrap();
             set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
         };
         for text in ["one\ntwo", "one\r\n\r\ntwo\r\n", "\u{feff}two\none\n"] {
-            keep(text.as_bytes());
+            save(text.as_bytes());
             let passwords = Passwords::in_file(&path).unwrap();
-            let said =
-                [&b"one"[..], b"two", b"", b"on", b"one\n", b"One"].map(|said| passwords.has(said).unwrap());
-            assert_eq!(said, [true, true, false, false, false, false], "{text:?}");
+            let accepted = [&b"one"[..], b"two", b"", b"on", b"one\n", b"One"]
+                .map(|password| passwords.has(password).unwrap());
+            assert_eq!(accepted, [true, true, false, false, false, false], "{text:?}");
         }
         let passwords = Passwords::in_file(&path).unwrap();
-        keep(b"three");
-        assert!(passwords.has(b"three").unwrap() && !passwords.has(b"one").unwrap(), "it holds at once");
+        save(b"three");
+        assert!(passwords.has(b"three").unwrap() && !passwords.has(b"one").unwrap(), "changes apply at once");
 
-        for (bytes, said) in [
+        for (bytes, expected) in [
             (&b"\n\n"[..], "contains no password"),
             (b"one\n two", "line 2 has leading or trailing whitespace"),
             (b"\xff\xfeo\0n\0e\0", "UTF-8"),
             (b"o\0n\0e\0", "UTF-8"),
             (&[b'x'; 20_000], "too large"),
         ] {
-            keep(bytes);
+            save(bytes);
             let error = Passwords::in_file(&path).unwrap_err().to_string();
-            assert!(error.contains(said), "{error}");
+            assert!(error.contains(expected), "{error}");
             assert!(passwords.has(b"one").is_err());
         }
-        keep(b"one");
+        save(b"one");
         set_permissions(&path, Permissions::from_mode(0o440)).unwrap();
         assert!(Passwords::in_file(&path).is_ok());
         set_permissions(&path, Permissions::from_mode(0o644)).unwrap();

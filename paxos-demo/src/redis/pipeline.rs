@@ -1,29 +1,26 @@
-//! What a client has sent ahead, on its way to the group.
+//! Batches a connection's pipelined requests.
 //!
-//! Requests of one connection are executed in the order in which they were sent, yet not one by one: those
-//! that wait go to the group together, as one command (which is no op if all of them
-//! read). So what depends on each other stays in order, whatever the network does.
+//! Queued requests go to the group as one compound command, so the network cannot reorder them. A batch holds
+//! either reads, which need no op, or writes with short results. Other commands are sent alone.
 //!
-//! Writes whose results are short travel together, and so do reads. Reads may find more than a leader returns at
-//! once; then they are asked again in halves, which is free, since they change nothing. What is long
-//! travels alone. Where the group has no room for what some of them store, each is asked for alone, too: those that
-//! delete are taken.
+//! If the results of a read batch are too long for one reply, it is retried in halves. If the store is too
+//! full for a write batch, each write is retried alone, so that deletions still succeed.
 //!
-//! Two kinds of errors are our own: `-TRYAGAIN` promises that nothing was applied, `-UNKNOWN` says that the
-//! request may have been.
+//! Two error codes have their own meaning here: `-TRYAGAIN` guarantees that nothing was applied, and
+//! `-UNKNOWN` means that the request may have been applied.
 
 use super::outcome::{Refusal, Shape, TOO_NEW};
 use super::presence::Presence;
 use super::remote::Remote;
 use super::reply::{Protocol, Reply, write_bulk, write_reply};
-use crate::store::gathering::{Gathering, LENGTH_BYTES};
+use crate::store::command_buffer::{CommandBuffer, LENGTH_BYTES};
 use crate::store::scripting::ScriptCommand;
 use crate::store::session::RequestError;
 use crate::store::{
     COMMAND_HEADER_BYTES, COMMANDS_MAX, Command, Failure, KvStore, Outcome, SHORT_COMMANDS_MAX, Strings,
 };
 use electrode::abi;
-use electrode_replica::Verb;
+use electrode_replica::RequestKind;
 use electrode_replica::client::session::Commands;
 use electrode_replica::node::process::NodeStatus;
 use std::borrow::Cow;
@@ -33,38 +30,37 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-// Whatever travels together in a datagram is few enough to be one command.
+// The commands that fit a datagram also fit one compound command.
 const _: () = assert!(abi::PAYLOAD_BYTES_MAX / (COMMAND_HEADER_BYTES + LENGTH_BYTES) <= COMMANDS_MAX);
-/// Datagrams of writes that travel together: they leave at once, and take one round.
+/// The maximum datagrams per write batch. They are sent at once and take one round.
 const WRITE_DATAGRAMS: usize = 8;
-/// Replies gathered before they are written.
+/// The bytes of replies that are buffered before writing.
 const OUTPUT_BYTES: usize = 16 * 1024;
-/// How long a member has to say how many keys it has.
-const SIZES_TIME: Duration = Duration::from_millis(200);
+/// How long to wait for a member's database sizes.
+const SIZES_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Which commands travel together.
+/// The kind of commands in a batch.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 enum Kind {
-    /// All of them read.
     Reads,
-    /// All of them write, and their results are short.
-    Short,
-    /// Only by itself.
+    /// Writes with short results.
+    ShortWrites,
+    /// A command that cannot be batched.
     Alone,
 }
 
-/// One request, in order.
+/// A request's place in the reply order.
 #[derive(Debug)]
 enum Slot {
-    /// Answered already, in so many bytes of `answers`.
-    Here(Range<usize>),
-    /// For the group.
-    There(Asked),
+    /// Its encoded reply is this range of `replies`.
+    Answered(Range<usize>),
+    /// It waits to be sent to the group.
+    Pending(PendingCommand),
 }
 
 #[derive(Clone, Debug)]
-struct Asked {
-    /// Where its command is.
+struct PendingCommand {
+    /// The command's range in the pipeline's command buffer.
     command: Range<usize>,
     name: Cow<'static, str>,
     shape: Shape,
@@ -75,42 +71,42 @@ struct Asked {
 pub struct Pipeline {
     remote: Remote,
     slots: VecDeque<Slot>,
-    answers: Vec<u8>,
-    commands: Gathering,
+    replies: Vec<u8>,
+    commands: CommandBuffer,
     errors: Vec<String>,
     count: usize,
     kind: Kind,
-    /// Reads that are asked for at once; learned from what fitted.
+    /// The limit on reads per batch, adapted to the size of recent results.
     reads_max: usize,
-    /// Those that are asked for at once of what waits.
-    portion: usize,
+    /// How many of the queued commands to send at once. It is lowered when a batch must be split.
+    batch_limit: usize,
 }
 
 impl Pipeline {
-    /// Nothing asked yet.
+    /// Creates an empty pipeline.
     pub fn new(remote: Remote) -> Self {
         Self {
             remote,
             slots: VecDeque::new(),
-            answers: Vec::new(),
-            commands: Gathering::default(),
+            replies: Vec::new(),
+            commands: CommandBuffer::default(),
             errors: Vec::new(),
             count: 0,
-            kind: Kind::Short,
+            kind: Kind::ShortWrites,
             reads_max: usize::MAX,
-            portion: usize::MAX,
+            batch_limit: usize::MAX,
         }
     }
 
-    /// A request was answered without the group.
+    /// Queues the reply to a request that was answered locally.
     pub fn answered(&mut self, reply: &Reply, protocol: Protocol) {
         self.note_error(reply);
-        let start = self.answers.len();
-        write_reply(reply, protocol, &mut self.answers);
-        self.slots.push_back(Slot::Here(start..self.answers.len()));
+        let start = self.replies.len();
+        write_reply(reply, protocol, &mut self.replies);
+        self.slots.push_back(Slot::Answered(start..self.replies.len()));
     }
 
-    /// Adds a command, if it can go along with those that wait: false if they have to go first.
+    /// Adds a command to the batch. Returns `false` if it does not fit, and the pipeline must be run first.
     pub fn push(&mut self, name: &str, command: &Command<'_>, shape: Shape) -> Result<bool, String> {
         self.add(name.to_owned().into(), command, shape)
     }
@@ -124,69 +120,69 @@ impl Pipeline {
         let at = self.commands.push(command).map_err(|error| format!("ERR {error}"))?;
         let group = self.remote.group();
         if let Err(error) = group.check(self.commands.get(at.clone())) {
-            self.commands.take_back(at.start);
+            self.commands.pop(at.start);
             return Err(format!("ERR {error}"));
         }
         let kind = match command {
             Command::Scan { .. } => Kind::Alone,
             _ if command.is_read() => Kind::Reads,
-            _ if command.has_short_result() => Kind::Short,
+            _ if command.has_short_result() => Kind::ShortWrites,
             _ => Kind::Alone,
         };
         let max = match kind {
-            Kind::Short => group.command_bytes_max().min(WRITE_DATAGRAMS * group.part_bytes_max()),
+            Kind::ShortWrites => group.command_bytes_max().min(WRITE_DATAGRAMS * group.part_bytes_max()),
             _ => group.part_bytes_max(),
         };
         let fits = at.end <= max
             && match kind {
                 Kind::Reads => self.kind == Kind::Reads && self.count < self.reads_max,
-                Kind::Short => self.kind == Kind::Short && self.count < SHORT_COMMANDS_MAX,
+                Kind::ShortWrites => self.kind == Kind::ShortWrites && self.count < SHORT_COMMANDS_MAX,
                 Kind::Alone => false,
             };
         if self.count > 0 && !fits {
-            self.commands.take_back(at.start);
+            self.commands.pop(at.start);
             return Ok(false);
         }
         (self.kind, self.count) = (kind, self.count + 1);
-        self.slots.push_back(Slot::There(Asked { command: at, name, shape }));
+        self.slots.push_back(Slot::Pending(PendingCommand { command: at, name, shape }));
         Ok(true)
     }
 
-    /// Whether reads are answered by a member from what it has, however old. Nothing waits.
+    /// Selects stale reads from `member`, or linearizable reads with `None`. The pipeline must be empty.
     pub fn read_from(&mut self, member: Option<usize>) {
         self.remote.read_from(member);
     }
 
-    /// Longest command that the group takes.
+    /// Returns the size of the longest command that the group accepts.
     pub fn command_bytes_max(&self) -> usize {
         self.remote.group().command_bytes_max()
     }
 
-    /// Has several commands executed now, as one.
-    pub(super) async fn ask_many(&mut self, commands: &[Command<'_>]) -> Result<Vec<u8>, Refusal> {
+    /// Executes several commands atomically, bypassing the queue.
+    pub(super) async fn request_many(&mut self, commands: &[Command<'_>]) -> Result<Vec<u8>, Refusal> {
         let commands = commands.iter().map(Command::encoded).collect::<Result<Vec<_>, _>>()?;
         let commands: Vec<&[u8]> = commands.iter().map(Vec::as_slice).collect();
-        self.ask(&Command::Many { commands: Strings::new(&commands) }).await
+        self.request(&Command::Many { commands: Strings::new(&commands) }).await
     }
 
-    /// The first words of the errors that were replied since the last time.
+    /// Returns the codes of the error replies since the last call.
     pub(super) fn take_errors(&mut self) -> Vec<String> {
         std::mem::take(&mut self.errors)
     }
 
-    /// Has one command executed now, if the group takes it: nothing waits.
-    pub async fn ask(&mut self, command: &Command<'_>) -> Result<Vec<u8>, Refusal> {
-        self.ask_encoded(&command.encoded()?).await
+    /// Executes one command at once. The pipeline must be empty.
+    pub async fn request(&mut self, command: &Command<'_>) -> Result<Vec<u8>, Refusal> {
+        self.request_encoded(&command.encoded()?).await
     }
 
-    pub(super) async fn ask_encoded(&mut self, bytes: &[u8]) -> Result<Vec<u8>, Refusal> {
+    pub(super) async fn request_encoded(&mut self, bytes: &[u8]) -> Result<Vec<u8>, Refusal> {
         self.remote.group().check(bytes).map_err(|error| Refusal::Said(format!("ERR {error}")))?;
         self.remote.request(bytes).await.map_err(|error| Refusal::Said(error_text(&error)))
     }
 
     /// Whether the group takes a [`ScriptCommand`]. This tries a read, because the refusal of a write can stay in doubt until its timeout.
     pub(super) async fn has_version_3(&mut self) -> Result<bool, Refusal> {
-        match self.ask_encoded(&ScriptCommand::Source { sha: [0; 40] }.encoded()?).await {
+        match self.request_encoded(&ScriptCommand::Source { sha: [0; 40] }.encoded()?).await {
             Err(refusal) if refusal.starts_with(TOO_NEW) => Ok(false),
             result => result.map(|_| true),
         }
@@ -201,13 +197,13 @@ impl Pipeline {
         self.remote.other_clients = others;
     }
 
-    /// Whether so much waits that it should be sent and written before more is taken.
+    /// Returns whether the pipeline should be run before more requests are added.
     pub fn is_full(&self) -> bool {
-        self.answers.len() >= OUTPUT_BYTES
+        self.replies.len() >= OUTPUT_BYTES
     }
 
-    /// Has what waits executed, and appends all replies in order. True if there are more, and those appended
-    /// should be written first.
+    /// Executes the queued commands and appends their replies in order. Returns `true` if the caller must
+    /// write `output` and call again.
     pub async fn run(&mut self, protocol: Protocol, output: &mut Vec<u8>) -> bool {
         loop {
             self.write_answered(output);
@@ -219,22 +215,22 @@ impl Pipeline {
             }
             self.execute(protocol, output).await;
         }
-        self.answers.clear();
-        self.answers.shrink_to(OUTPUT_BYTES);
+        self.replies.clear();
+        self.replies.shrink_to(OUTPUT_BYTES);
         self.commands.clear(OUTPUT_BYTES);
-        self.portion = usize::MAX;
+        self.batch_limit = usize::MAX;
         false
     }
 
-    /// What a member says of itself, if it answers.
+    /// Returns a member's status, or `None` if it does not respond.
     pub async fn status(&mut self, member: usize) -> Option<NodeStatus> {
         self.remote.status(member).await
     }
 
-    /// For each database its keys, and those that expire, as far as a member knows: nothing if it does not say so soon.
+    /// Returns each database's number of keys and of expiring keys at `member`, or nothing after a timeout.
     pub async fn sizes(&mut self, member: usize) -> Vec<[u64; 2]> {
         self.remote.read_from(Some(member));
-        let sizes = timeout(SIZES_TIME, self.ask(&Command::DbSizes)).await;
+        let sizes = timeout(SIZES_TIMEOUT, self.request(&Command::DbSizes)).await;
         self.remote.read_from(None);
         let Ok(Ok(sizes)) = sizes else { return Vec::new() };
         let Ok(Outcome::Values(sizes)) = Outcome::parse(&sizes) else { return Vec::new() };
@@ -243,41 +239,40 @@ impl Pipeline {
         sizes.iter().map(|value| size(value.unwrap_or_default())).collect()
     }
 
-    /// Whether a reply holds room that others may wait for, until [`Self::written`].
-    pub fn holds_room(&self) -> bool {
-        self.remote.holds_room()
+    /// Returns whether a reply holds part of the shared budget, which [`Self::written`] releases.
+    pub fn holds_budget(&self) -> bool {
+        self.remote.holds_budget()
     }
 
-    /// [`Remote::look_time`].
-    pub(super) fn look_time(&self) -> Option<std::time::Duration> {
-        self.remote.look_time()
+    pub(super) fn busy_poll_time(&self) -> Option<std::time::Duration> {
+        self.remote.busy_poll_time()
     }
 
-    /// All replies were written.
+    /// Releases the budget after all replies have been written.
     pub fn written(&mut self) {
         self.remote.release();
     }
 
-    /// Appends the replies that are there, up to the next request that needs the group.
+    /// Appends the local replies that precede the next pending command.
     fn write_answered(&mut self, output: &mut Vec<u8>) {
-        while let Some(Slot::Here(range)) = self.slots.front() {
-            output.extend_from_slice(&self.answers[range.clone()]);
+        while let Some(Slot::Answered(range)) = self.slots.front() {
+            output.extend_from_slice(&self.replies[range.clone()]);
             self.slots.pop_front();
         }
     }
 
-    /// Appends the reply to that request.
+    /// Appends the reply to the next pending command.
     fn write_next(
         &mut self,
-        said: Result<Outcome<'_>, &RequestError>,
+        result: Result<Outcome<'_>, &RequestError>,
         protocol: Protocol,
         output: &mut Vec<u8>,
     ) {
         self.write_answered(output);
-        let Some(Slot::There(Asked { name, shape, .. })) = self.slots.pop_front() else { return };
+        let Some(Slot::Pending(PendingCommand { name, shape, .. })) = self.slots.pop_front() else { return };
         self.count -= 1;
-        let reply = match (shape, said) {
-            // The usual ones, without a copy.
+        let reply = match (shape, result) {
+            // Avoid a copy for the most common replies.
             (Shape::Ok, Ok(Outcome::Done)) => return output.extend_from_slice(b"+OK\r\n"),
             (Shape::Bulk, Ok(Outcome::Value(value))) => return write_bulk(value, output),
             (_, Ok(outcome)) => shape.reply(&name, outcome),
@@ -294,31 +289,31 @@ impl Pipeline {
         }
     }
 
-    /// Asks the group for what comes next, and appends the replies; or finds that it has to ask for less.
+    /// Sends the next batch and appends its replies, or lowers the batch size for a retry.
     async fn execute(&mut self, protocol: Protocol, output: &mut Vec<u8>) {
-        let count = self.count.min(self.portion);
-        let command = self.commands.join(row(&self.slots, count), count);
-        let verb = match self.kind {
-            Kind::Reads => Verb::Read,
-            Kind::Short => Verb::Write,
+        let count = self.count.min(self.batch_limit);
+        let command = self.commands.join(command_range(&self.slots, count), count);
+        let kind = match self.kind {
+            Kind::Reads => RequestKind::Read,
+            Kind::ShortWrites => RequestKind::Write,
             Kind::Alone => KvStore::verb(command),
         };
-        let result = match self.remote.request_as(verb, command).await {
+        let result = match self.remote.request_as(kind, command).await {
             Ok(result) => result,
-            // A leader that does not know one of them refuses all.
-            Err(RequestError::Full | RequestError::Refused) if count > 1 => return self.portion = 1,
+            // The leader rejects the whole batch if it rejects one command.
+            Err(RequestError::Full | RequestError::Refused) if count > 1 => return self.batch_limit = 1,
             Err(error) => return (0..count).for_each(|_| self.write_next(Err(&error), protocol, output)),
         };
-        // What cannot be read is none of the outcomes that a shape tells.
-        let read = |result| Outcome::parse(result).unwrap_or(Outcome::Invalid);
-        match read(&result) {
+        // Every shape turns `Invalid` into an error reply.
+        let parse = |result| Outcome::parse(result).unwrap_or(Outcome::Invalid);
+        match parse(&result) {
             outcome if count == 1 => self.write_next(Ok(outcome), protocol, output),
             outcome if self.kind == Kind::Reads && is_too_long(&outcome) => {
-                (self.portion, self.reads_max) = (count / 2, count / 2)
+                (self.batch_limit, self.reads_max) = (count / 2, count / 2)
             }
             Outcome::Results(results) if results.iter().count() == count => {
                 results.iter().for_each(|result| {
-                    self.write_next(Ok(read(result.unwrap_or_default())), protocol, output)
+                    self.write_next(Ok(parse(result.unwrap_or_default())), protocol, output)
                 });
                 if count >= self.reads_max {
                     self.reads_max = self.reads_max.saturating_mul(2);
@@ -329,7 +324,7 @@ impl Pipeline {
     }
 }
 
-/// Whether this, or any of several results, did not fit.
+/// Returns whether the result, or any nested result, was too long.
 fn is_too_long(outcome: &Outcome<'_>) -> bool {
     match outcome {
         Outcome::Failure(failure) => *failure == Failure::ResultTooLong,
@@ -341,16 +336,15 @@ fn is_too_long(outcome: &Outcome<'_>) -> bool {
     }
 }
 
-/// Where the next `count` commands are.
-fn row(slots: &VecDeque<Slot>, count: usize) -> Range<usize> {
-    let asked = slots.iter().filter_map(|slot| match slot {
-        Slot::There(asked) => Some(asked.command.clone()),
-        Slot::Here(_) => None,
+/// Returns the buffer range of the next `count` commands.
+fn command_range(slots: &VecDeque<Slot>, count: usize) -> Range<usize> {
+    let pending = slots.iter().filter_map(|slot| match slot {
+        Slot::Pending(pending) => Some(pending.command.clone()),
+        Slot::Answered(_) => None,
     });
-    asked.take(count).reduce(|row, next| row.start..next.end).unwrap_or_default()
+    pending.take(count).reduce(|range, next| range.start..next.end).unwrap_or_default()
 }
 
-/// What is said of a request that failed.
 fn error_text(error: &RequestError) -> String {
     match error {
         RequestError::TryAgain { .. } => format!("TRYAGAIN {error}"),
@@ -365,24 +359,24 @@ fn error_text(error: &RequestError) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::redis::remote::Room;
+    use crate::redis::remote::ReplyBudget;
     use crate::store::session::Group;
     use electrode_replica::node::config::ClusterConfig;
     use std::sync::Arc;
 
     #[test]
-    fn nothing_of_long_requests_and_answers_stays() {
+    fn buffers_shrink_after_large_reply() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let group = Group::new(&ClusterConfig::new(1, vec![([127, 0, 0, 1], 1).into()]));
-            let remote = Remote::open(Arc::new(group), 0, Room::default()).await.unwrap();
+            let remote = Remote::open(Arc::new(group), 0, ReplyBudget::default()).await.unwrap();
             let mut pipeline = Pipeline::new(remote);
             pipeline.answered(&Reply::Bulk(vec![0; 1 << 20]), Protocol::Resp2);
             let mut output = Vec::new();
             assert!(!pipeline.run(Protocol::Resp2, &mut output).await);
             assert!(output.len() > 1 << 20);
-            let kept = pipeline.answers.capacity() + pipeline.commands.capacity();
-            assert!(kept <= 2 * OUTPUT_BYTES, "{kept} bytes");
+            let retained = pipeline.replies.capacity() + pipeline.commands.capacity();
+            assert!(retained <= 2 * OUTPUT_BYTES, "{retained} bytes");
         });
     }
 }

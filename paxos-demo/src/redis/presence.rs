@@ -8,7 +8,7 @@ use std::time::Duration;
 /// A client that closes only its sending side looks the same, and still expects replies. A healthy group responds within this time.
 const STALLED_AFTER: Duration = Duration::from_millis(500);
 
-/// By default, the client never leaves.
+/// A handle for checking whether a client is still connected. The default never reports a disconnect.
 #[derive(Clone, Debug, Default)]
 pub struct Presence(Option<Arc<(RawFd, AtomicBool)>>);
 

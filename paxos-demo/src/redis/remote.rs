@@ -1,4 +1,4 @@
-//! The session of one connection with the group, asynchronously.
+//! The asynchronous client session of one connection.
 
 use std::io;
 use std::pin::Pin;
@@ -12,73 +12,76 @@ use tokio::time::Sleep;
 use super::presence::Presence;
 use crate::store::KvStore;
 use crate::store::session::{Group, RequestError, Session, Step, random_id};
-use electrode_replica::Verb;
+use electrode_replica::RequestKind;
 use electrode_replica::client::session::Commands;
-use electrode_replica::client::socket::{is_passing, open_socket};
+use electrode_replica::client::socket::{is_transient, open_socket};
 use electrode_replica::node::local::{LocalClient, LocalTransport};
 use electrode_replica::node::process::NodeStatus;
 use electrode_replica::wire::message::Packet;
 
-/// Longest datagram that is read: more than an MTU of 1500 carries.
+#[doc(hidden)]
+pub use crate::compat::renamed::redis_remote::*;
+
+/// The receive buffer size, which exceeds an MTU of 1500.
 const DATAGRAM_BYTES: usize = 2048;
 
-/// Longest result that takes no room of the long ones.
+/// The longest result that counts as short.
 const SHORT_BYTES: usize = 64 * 1024;
-/// What all connections together may hold of short results that come in parts. A few copies of each are made.
+/// The budget of all connections for short fragmented results. Each result is copied a few times.
 const SHORT_BYTES_MAX: usize = 4 << 20;
-/// What all connections together may hold of long ones.
+/// The budget of all connections for long results.
 const LONG_BYTES_MAX: usize = 16 << 20;
-/// Unit of the budget.
+/// The bytes per semaphore permit.
 pub(super) const PERMIT_BYTES: usize = 1024;
 
 const DISCONNECTED: RequestError = RequestError::TryAgain { reason: "the client has disconnected" };
 
-/// What so many bytes take of a budget.
+/// Returns the number of permits that `bytes` need.
 pub fn permits(bytes: usize) -> u32 {
     u32::try_from(bytes.div_ceil(PERMIT_BYTES)).unwrap_or(u32::MAX)
 }
 
-/// The budget of all connections of a server.
+/// Creates a memory budget for connections to share.
 pub fn budget(bytes: usize) -> Arc<Semaphore> {
     Arc::new(Semaphore::new(bytes / PERMIT_BYTES))
 }
 
-/// Room for results that come in parts, shared by all connections of a server. The long ones have theirs apart: a few
-/// of them are all that there is room for, and the many short ones do not wait behind them.
+/// A server's memory budget for fragmented results. Long results have a separate budget, because a few of
+/// them exhaust it and short ones should not wait.
 #[derive(Clone, Debug)]
-pub struct Room {
+pub struct ReplyBudget {
     short: Arc<Semaphore>,
     long: Arc<Semaphore>,
 }
 
-impl Default for Room {
+impl Default for ReplyBudget {
     fn default() -> Self {
         Self { short: budget(SHORT_BYTES_MAX), long: budget(LONG_BYTES_MAX) }
     }
 }
 
-impl Room {
-    async fn take(&self, bytes: usize) -> Result<OwnedSemaphorePermit, AcquireError> {
+impl ReplyBudget {
+    async fn acquire(&self, bytes: usize) -> Result<OwnedSemaphorePermit, AcquireError> {
         let budget = if bytes <= SHORT_BYTES { &self.short } else { &self.long };
         Arc::clone(budget).acquire_many_owned(permits(bytes)).await
     }
 }
 
-/// A session and its ways to the group.
+/// A client session with its socket and optional local transport.
 #[derive(Debug)]
 pub struct Remote {
     group: Arc<Group>,
     session: Session,
-    /// Asks the own replica what it has, once somebody wants that.
-    local: Option<(usize, Session)>,
+    /// The member and session for stale reads, if enabled.
+    stale_reads: Option<(usize, Session)>,
     socket: UdpSocket,
-    /// The member that is in this process, and the way to it.
-    near: Option<(usize, LocalClient)>,
+    /// The member in this process, and the connection to it.
+    in_process: Option<(usize, LocalClient)>,
     buffer: Box<[u8; DATAGRAM_BYTES]>,
-    /// One for all requests: putting it off costs nothing, while a new one wakes the runtime.
+    /// Reused for all requests, because postponing a timer is free, whereas a new one wakes the runtime.
     timer: Pin<Box<Sleep>>,
-    room: Room,
-    /// For the last result.
+    reply_budget: ReplyBudget,
+    /// The budget held by the last result.
     permit: Option<OwnedSemaphorePermit>,
     /// A request is abandoned once this client and the others have left.
     pub(super) client: Presence,
@@ -91,103 +94,127 @@ impl std::panic::RefUnwindSafe for Remote {}
 
 impl Remote {
     /// Opens a socket in the namespace of the calling thread.
-    pub async fn open(group: Arc<Group>, target: usize, room: Room) -> io::Result<Self> {
+    pub async fn open(group: Arc<Group>, target: usize, reply_budget: ReplyBudget) -> io::Result<Self> {
         let socket = open_socket(&group)?;
         socket.set_nonblocking(true)?;
         Ok(Self {
             group,
             session: Session::new(target).with_discovery(),
-            local: None,
+            stale_reads: None,
             socket: UdpSocket::from_std(socket)?,
-            near: None,
+            in_process: None,
             buffer: Box::new([0; DATAGRAM_BYTES]),
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
-            room,
+            reply_budget,
             permit: None,
             client: Presence::default(),
             other_clients: Vec::new(),
         })
     }
 
-    /// The same, that reaches `member` through the local transport.
+    /// Reaches `member` through the local transport instead of UDP.
     #[must_use]
-    pub fn beside(self, member: usize, transport: &LocalTransport) -> Self {
-        Self { session: self.session.beside(member), near: Some((member, transport.place())), ..self }
+    pub fn with_local_transport(self, member: usize, transport: &LocalTransport) -> Self {
+        Self {
+            session: self.session.with_local_member(member),
+            in_process: Some((member, transport.connect())),
+            ..self
+        }
     }
 
-    /// Whether reads are answered by a member from what it has, however old.
+    /// Selects stale reads from `member`, or linearizable reads with `None`.
     pub fn read_from(&mut self, member: Option<usize>) {
-        if member != self.local.as_ref().map(|(member, _)| *member) {
-            self.local = member.map(|member| {
+        if member != self.stale_reads.as_ref().map(|(member, _)| *member) {
+            self.stale_reads = member.map(|member| {
                 let session = Session::new(member).with_local_reads().with_discovery();
-                (member, self.near.iter().fold(session, |session, (near, _)| session.beside(*near)))
+                (
+                    member,
+                    self.in_process
+                        .iter()
+                        .fold(session, |session, (in_process, _)| session.with_local_member(*in_process)),
+                )
             });
         }
     }
 
-    /// The group.
+    /// Returns the group.
     pub fn group(&self) -> &Group {
         &self.group
     }
 
-    /// Whether the last result takes room that others may wait for.
-    pub fn holds_room(&self) -> bool {
+    /// Returns whether the last result holds part of the shared budget.
+    pub fn holds_budget(&self) -> bool {
         self.permit.is_some()
     }
 
-    /// How long to look out for the next request, if this client has a leader in this process to itself.
-    pub(super) fn look_time(&self) -> Option<Duration> {
-        self.near.as_ref().filter(|(member, _)| *member == self.session.target())?.1.look_time()
+    /// Returns how long to busy-poll for the next request, if this is the only active client of a leader in this process.
+    pub(super) fn busy_poll_time(&self) -> Option<Duration> {
+        self.in_process.as_ref().filter(|(member, _)| *member == self.session.target())?.1.busy_poll_time()
     }
 
-    /// The last result was handed on: others may have its memory.
+    /// Releases the budget held by the last result.
     pub fn release(&mut self) {
         self.permit = None;
     }
 
-    /// What a member says of itself, unless question or answer is lost.
+    /// Returns a member's status, or `None` if the request or response is lost.
     pub async fn status(&mut self, member: usize) -> Option<NodeStatus> {
         let Self { group, socket, buffer, .. } = self;
-        let (asked, mut question) = (random_id(), Vec::new());
-        group.encode_status_request(asked, &mut question);
-        socket.send_to(&question, group.members().get(member)?).await.ok()?;
+        let (request_nonce, mut request) = (random_id(), Vec::new());
+        group.encode_status_request(request_nonce, &mut request);
+        socket.send_to(&request, group.members().get(member)?).await.ok()?;
         let until = Instant::now() + group.retry();
         loop {
             let length =
                 tokio::time::timeout_at(until.into(), socket.recv(&mut buffer[..])).await.ok()?.ok()?;
             if let Some(Packet::StatusReply { nonce, json }) =
                 group.parse(group.decrypt(&mut buffer[..length]))
-                && nonce == asked
+                && nonce == request_nonce
             {
                 return serde_json::from_slice(json).ok();
             }
         }
     }
 
-    /// Has a checked command executed once and returns its result.
+    /// Executes a validated command at most once and returns its result.
     pub async fn request(&mut self, command: &[u8]) -> Result<Vec<u8>, RequestError> {
         self.request_as(KvStore::verb(command), command).await
     }
 
-    /// The same for whoever knows what the command wants.
-    pub(super) async fn request_as(&mut self, verb: Verb, command: &[u8]) -> Result<Vec<u8>, RequestError> {
+    /// Like [`Self::request`], for callers that already know the request kind.
+    pub(super) async fn request_as(
+        &mut self,
+        kind: RequestKind,
+        command: &[u8],
+    ) -> Result<Vec<u8>, RequestError> {
         self.release();
-        let Self { group, session, local, socket, near, buffer, timer, room, permit, client, other_clients } =
-            self;
+        let Self {
+            group,
+            session,
+            stale_reads,
+            socket,
+            in_process,
+            buffer,
+            timer,
+            reply_budget,
+            permit,
+            client,
+            other_clients,
+        } = self;
         let is_abandoned =
             |waited| client.has_left(waited) && other_clients.iter().all(|other| other.has_left(waited));
         if is_abandoned(Duration::ZERO) {
             return Err(DISCONNECTED);
         }
-        let session = match local {
-            Some((member, local)) if verb == Verb::Read => {
-                local.set_target(*member);
-                local
+        let session = match stale_reads {
+            Some((member, stale_reads)) if kind == RequestKind::Read => {
+                stale_reads.set_target(*member);
+                stale_reads
             }
             _ => session,
         };
         let mut now = Instant::now();
-        session.begin_as(group, verb, command, now);
+        session.begin_as(group, kind, command, now);
         let mut step = Step::Send;
         loop {
             let waited = now.saturating_duration_since(session.started());
@@ -198,26 +225,27 @@ impl Remote {
                         sends: session.sends(),
                     };
                     session.renew();
-                    return Err(if verb == Verb::Read { DISCONNECTED } else { unknown });
+                    return Err(if kind == RequestKind::Read { DISCONNECTED } else { unknown });
                 }
-                // A long result is not asked for before there is room for it.
-                Step::Send if permit.is_none() && session.pull_bytes().is_some() => {
-                    let bytes = session.pull_bytes().unwrap_or_default();
-                    let taken = tokio::time::timeout_at(session.deadline(group).into(), room.take(bytes));
-                    match taken.await {
-                        Ok(Ok(taken)) => *permit = Some(taken),
+                // Reserve memory before fetching a fragmented result.
+                Step::Send if permit.is_none() && session.download_bytes().is_some() => {
+                    let bytes = session.download_bytes().unwrap_or_default();
+                    let acquired =
+                        tokio::time::timeout_at(session.deadline(group).into(), reply_budget.acquire(bytes));
+                    match acquired.await {
+                        Ok(Ok(acquired)) => *permit = Some(acquired),
                         Ok(Err(_)) | Err(_) => step = session.on_time(group, Instant::now()),
                     }
                     continue;
                 }
                 Step::Send => {
-                    match near {
-                        Some((member, place)) if *member == session.target() => {
-                            session.packets().for_each(|packet| place.send(packet));
-                            if let Some(reply) = place.receive_at_once()
+                    match in_process {
+                        Some((member, transport)) if *member == session.target() => {
+                            session.packets().for_each(|packet| transport.send(packet));
+                            if let Some(reply) = transport.try_receive_inline()
                                 && let Ok(packet) = Packet::parse(&reply)
                             {
-                                // A client that is always answered so must not keep the thread to itself.
+                                // A client whose replies are always ready must not monopolise the thread.
                                 tokio::task::consume_budget().await;
                                 step = session.on_packet(group, &packet, now);
                                 if let Step::Done = step {
@@ -230,7 +258,7 @@ impl Remote {
                         _ => {
                             let target = group.members()[session.target()];
                             for packet in session.packets() {
-                                // Lost like any datagram; the timer sends again.
+                                // Treat a failure as packet loss. The timer resends.
                                 let _ = socket.send_to(packet, target).await;
                             }
                         }
@@ -239,20 +267,20 @@ impl Remote {
                 }
                 Step::Wait(until) => until,
                 Step::Failed(error) => return Err(error),
-                Step::Done => unreachable!("returned where the reply is"),
+                Step::Done => unreachable!("handled when the reply arrives"),
             };
             timer.as_mut().reset(until.into());
             let reply;
-            let heard = tokio::select! {
+            let incoming = tokio::select! {
                 biased;
-                payload = near_reply(near) => {
+                payload = in_process_reply(in_process) => {
                     reply = payload;
                     Packet::parse(&reply).ok()
                 }
                 received = socket.recv(&mut buffer[..]) => match received {
                     Ok(length) => group.parse(group.decrypt(&mut buffer[..length])),
                     Err(error) => {
-                        if !is_passing(&error) {
+                        if !is_transient(&error) {
                             tokio::time::sleep_until(until.into()).await;
                         }
                         None
@@ -261,7 +289,7 @@ impl Remote {
                 () = timer.as_mut() => None,
             };
             now = Instant::now();
-            step = match heard {
+            step = match incoming {
                 Some(packet) => match session.on_packet(group, &packet, now) {
                     Step::Done => {
                         // The requests behind this one have stalled too.
@@ -276,10 +304,10 @@ impl Remote {
     }
 }
 
-/// The next reply of the member that is in this process.
-async fn near_reply(near: &mut Option<(usize, LocalClient)>) -> Vec<u8> {
-    match near {
-        Some((_, place)) => place.receive().await,
+/// Receives the next reply from the member in this process.
+async fn in_process_reply(in_process: &mut Option<(usize, LocalClient)>) -> Vec<u8> {
+    match in_process {
+        Some((_, transport)) => transport.receive().await,
         None => std::future::pending().await,
     }
 }

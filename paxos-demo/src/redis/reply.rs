@@ -1,9 +1,9 @@
-//! Replies, and their bytes.
+//! Redis replies and their encoding.
 
-/// Which RESP a client speaks.
+/// The RESP version of a connection.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
-    /// What everybody speaks.
+    /// The default.
     #[default]
     Resp2,
     /// After `HELLO 3`.
@@ -13,40 +13,40 @@ pub enum Protocol {
 /// A reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// `+OK` and its like.
+    /// A simple string, such as `+OK`.
     Simple(&'static str),
-    /// The same, with whatever a script says.
+    /// A simple string from a script.
     Status(String),
-    /// An error; the first word tells its kind.
+    /// An error, whose first word is its code.
     Error(String),
     /// A number.
     Integer(i64),
-    /// Bytes.
+    /// A bulk string.
     Bulk(Vec<u8>),
-    /// No such key.
+    /// The null bulk string.
     Null,
-    /// Nothing of several.
+    /// The null array.
     NullArray,
-    /// Several.
+    /// An array.
     Array(Vec<Reply>),
-    /// Names and what belongs to them; an array in RESP2.
+    /// A map, which RESP2 encodes as a flat array.
     Map(Vec<(&'static str, Reply)>),
 }
 
 impl Reply {
-    /// Done.
+    /// The `+OK` reply.
     pub const OK: Self = Self::Simple("OK");
 
-    /// The memory that it takes, about.
+    /// Returns the approximate memory use.
     pub(super) fn bytes(&self) -> usize {
-        let held = match self {
+        let heap_bytes = match self {
             Self::Status(text) | Self::Error(text) => text.len(),
             Self::Bulk(bytes) => bytes.len(),
             Self::Array(items) => items.iter().map(Self::bytes).sum(),
             Self::Map(pairs) => pairs.iter().map(|(_, item)| item.bytes()).sum(),
             _ => 0,
         };
-        size_of::<Self>() + held
+        size_of::<Self>() + heap_bytes
     }
 }
 

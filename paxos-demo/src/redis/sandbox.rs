@@ -1,7 +1,7 @@
-//! Commands on copies of some keys: what they answer, and what the group has to execute so that it holds the same.
+//! Executes commands on local copies of keys, and records the effects that the group must apply.
 //!
-//! A key that was not copied counts as absent, and is noted among the [`Needs`]: what comes of such a run is thrown away, but it finds
-//! many keys at once.
+//! A key that was not copied reads as absent and is added to the [`Needs`]. The result of such a run is
+//! discarded, but continuing it discovers many missing keys at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,23 +12,23 @@ use crate::store::databases::{database_of, name_in};
 use crate::store::scripting::cursor_of;
 use crate::store::{Command, DATABASES, Expiry, KvStore, Outcome, Pair, SetOptions};
 
-/// What keys and values may take here, with all that is written.
+/// The memory limit of a sandbox, including its writes.
 const BYTES_MAX: u64 = 64 << 20;
-/// What noting a key takes besides its name.
-const NOTE_BYTES: u64 = 64;
+/// The overhead of tracking a key, in addition to its name.
+const TRACKING_BYTES: u64 = 64;
 /// The least COUNT of a SCAN. Scripts pass a step's keys to `unpack`, which takes 8,000 at most.
 const SCAN_COUNT_MIN: u32 = 1000;
 
-/// The keys of a database that are like a pattern.
+/// A database and a pattern whose matching keys are listed.
 pub type Listing = (u8, Vec<u8>);
 
-/// What something has to know of the group.
+/// What a request needs from the group before it can run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Needs {
-    /// As the store names them.
+    /// The keys to copy, with their database prefix.
     pub keys: BTreeSet<Vec<u8>>,
     pub listings: BTreeSet<Listing>,
-    /// An op of its own: it writes, lists keys, or wants the time or random numbers.
+    /// Whether the request needs an op, because it writes, lists keys, or uses the time or random numbers.
     pub op: bool,
 }
 
@@ -40,7 +40,7 @@ impl Needs {
     }
 }
 
-/// What became of a key.
+/// How a key was changed.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
     Deadline,
@@ -49,33 +49,33 @@ enum Change {
     Transient,
 }
 
-/// How to take back the current request of a shared round.
+/// The undo log of the current request in a shared round.
 #[derive(Debug, Default)]
 struct Undo {
     keys: BTreeMap<Vec<u8>, (Option<Pair>, Option<Change>)>,
-    noted_bytes: u64,
-    /// It tried to flush, which cannot be taken back.
-    is_exceeded: bool,
+    tracked_bytes: u64,
+    /// The request tried to flush a database, which cannot be undone.
+    tried_flush: bool,
 }
 
-/// Copies, and what was done to them.
+/// Copies of keys, and the changes made to them.
 #[derive(Debug, Default)]
 pub struct Sandbox {
-    /// The one that is used now.
+    /// The selected database.
     pub database: u8,
     pub is_read_only: bool,
-    /// Its clock is the group's, standing still.
+    /// The copies. Their clock is the cluster time at which they were read.
     store: KvStore,
-    /// Keys that were looked up, there or not.
+    /// The keys that were fetched, including absent ones.
     known: BTreeSet<Vec<u8>>,
-    /// As their clients call them, in the order of a SCAN.
+    /// The keys of each listing, without database prefix and in SCAN order.
     listings: BTreeMap<Listing, Vec<Vec<u8>>>,
     /// Seeded by the op, if there is one.
     random: Option<fastrand::Rng>,
     changed: BTreeMap<Vec<u8>, Change>,
     flushed: [bool; DATABASES],
     needs: Needs,
-    noted_bytes: u64,
+    tracked_bytes: u64,
     undo: Option<Undo>,
 }
 
@@ -88,7 +88,7 @@ impl Sandbox {
     /// Starts a request. It has a `seed` if an op watches the keys.
     pub fn begin_request(&mut self, seed: Option<u64>, is_shared: bool) {
         self.random = seed.map(fastrand::Rng::with_seed);
-        self.undo = is_shared.then(|| Undo { noted_bytes: self.noted_bytes, ..Undo::default() });
+        self.undo = is_shared.then(|| Undo { tracked_bytes: self.tracked_bytes, ..Undo::default() });
     }
 
     /// Ends a request whose writes count.
@@ -103,7 +103,7 @@ impl Sandbox {
     /// Ends a request and takes back its writes. A sandbox that is not shared is empty afterwards.
     pub fn undo_request(&mut self) {
         let Some(undo) = self.undo.take() else { return *self = Self::default() };
-        self.noted_bytes = undo.noted_bytes;
+        self.tracked_bytes = undo.tracked_bytes;
         for (key, (pair, change)) in undo.keys {
             match pair {
                 Some(pair) => self.store.set(&key, &pair.value, pair.deadline_ms),
@@ -116,12 +116,12 @@ impl Sandbox {
         }
     }
 
-    /// The time of the copies.
+    /// Returns the cluster time at which the copies were read.
     pub fn clock_ms(&self) -> u64 {
         self.store.clock_ms()
     }
 
-    /// The cluster time, which only an op can tell.
+    /// Returns the cluster time, which is current only if the request has an op.
     pub fn time(&mut self) -> Duration {
         self.need_op();
         Duration::from_millis(self.store.clock_ms())
@@ -144,12 +144,12 @@ impl Sandbox {
             Command::Ttl { key } if self.store.get(key).is_some_and(|pair| pair.deadline_ms.is_some()) => {
                 self.need_op()
             }
-            // The old value may be longer than an op returns.
+            // Read the old value separately, because it may exceed the result limit of a write.
             Command::SetWith { key, value, options } if options.return_old => {
                 let old = self.apply(Command::Get { key }, shape, name)?;
                 let options = SetOptions { return_old: false, ..options };
-                let said = self.apply(Command::SetWith { key, value, options }, Shape::Ok, name)?;
-                return Ok(if matches!(said, Reply::Error(_)) { said } else { old });
+                let reply = self.apply(Command::SetWith { key, value, options }, Shape::Ok, name)?;
+                return Ok(if matches!(reply, Reply::Error(_)) { reply } else { old });
             }
             _ => {}
         }
@@ -162,9 +162,9 @@ impl Sandbox {
             self.store.read(&bytes, &mut result);
             return Ok(shape.reply(name, Outcome::parse(&result)?));
         }
-        self.begin_to_write()?;
+        self.check_writable()?;
         if let Some(undo) = &mut self.undo {
-            undo.is_exceeded |= matches!(command, Command::Flush { .. });
+            undo.tried_flush |= matches!(command, Command::Flush { .. });
             for key in &keys {
                 let before = || (self.store.get(key).cloned(), self.changed.get(*key).copied());
                 undo.keys.entry(key.to_vec()).or_insert_with(before);
@@ -179,23 +179,23 @@ impl Sandbox {
                 Command::Expire { .. } | Command::Persist { .. } | Command::DelMany { .. },
                 Outcome::Integer(0),
             ) => {}
-            (Command::Expire { key, .. } | Command::Persist { key }, _) => self.note(key, Change::Deadline),
+            (Command::Expire { key, .. } | Command::Persist { key }, _) => {
+                self.record_change(key, Change::Deadline)
+            }
             (Command::Flush { database: Some(database) }, _) => self.flushed[usize::from(database)] = true,
             (Command::Flush { database: None }, _) => self.flushed.fill(true),
-            _ => keys.iter().for_each(|key| self.note(key, Change::Value)),
+            _ => keys.iter().for_each(|key| self.record_change(key, Change::Value)),
         }
         Ok(shape.reply(name, outcome))
     }
 
-    /// What a key holds.
     pub fn get(&mut self, key: &[u8]) -> Option<Pair> {
         self.need(key);
         self.store.get(key).cloned()
     }
 
-    /// Stores a pair, over whatever the key held.
     pub fn set(&mut self, key: &[u8], value: &[u8], deadline_ms: Option<u64>) -> Result<(), Refusal> {
-        match self.apply(setting(key, value, deadline_ms), Shape::Ok, "set")? {
+        match self.apply(set_command(key, value, deadline_ms), Shape::Ok, "set")? {
             Reply::Error(text) => Err(Refusal::Said(text)),
             _ => Ok(()),
         }
@@ -205,35 +205,39 @@ impl Sandbox {
         self.apply(Command::Del { key }, Shape::Flag, "del").map(drop)
     }
 
-    /// The random numbers of the op.
+    /// Returns the random number generator, which the op seeds.
     pub fn random(&mut self) -> &mut fastrand::Rng {
         self.need_op();
         self.random.get_or_insert_with(|| fastrand::Rng::with_seed(0))
     }
 
-    /// Fails once more is held than may be.
+    /// Fails if the sandbox exceeds its memory limit, or the request tried to flush in a shared round.
     pub fn check_size(&self) -> Result<(), Refusal> {
-        if self.undo.as_ref().is_some_and(|undo| undo.is_exceeded) {
-            return Err(Refusal::beyond(format_args!("flush only in a round of their own")));
+        if self.undo.as_ref().is_some_and(|undo| undo.tried_flush) {
+            return Err(Refusal::limit_exceeded(format_args!("flush only in a round of their own")));
         }
-        if self.store.bytes() + self.noted_bytes > BYTES_MAX {
-            return Err(Refusal::beyond(format_args!("work on {BYTES_MAX} bytes of keys and values")));
+        if self.store.bytes() + self.tracked_bytes > BYTES_MAX {
+            return Err(Refusal::limit_exceeded(format_args!(
+                "work on {BYTES_MAX} bytes of keys and values"
+            )));
         }
         Ok(())
     }
 
-    /// What was missing, if anything.
+    /// Returns what the last run was missing, if anything.
     pub fn take_needs(&mut self) -> Option<Needs> {
         Some(std::mem::take(&mut self.needs)).filter(|needs| *needs != Needs::default())
     }
 
-    /// The commands after which the group holds what is held here. None of them depends on the time at which it is executed.
+    /// Returns the commands that apply the sandbox's changes to the group. They do not depend on when they execute.
     pub fn effects(&self) -> Result<Vec<Vec<u8>>, Refusal> {
-        let flushed = (0..).zip(self.flushed).filter(|(_, is)| *is);
+        let flushed = (0..).zip(self.flushed).filter(|(_, is_flushed)| *is_flushed);
         let flushes = flushed.map(|(database, _)| Command::Flush { database: Some(database) });
         let changes = self.changed.iter().map(|(key, change)| match (self.store.get(key), change) {
             (None, _) => Command::Del { key },
-            (Some(pair), Change::Value | Change::Transient) => setting(key, &pair.value, pair.deadline_ms),
+            (Some(pair), Change::Value | Change::Transient) => {
+                set_command(key, &pair.value, pair.deadline_ms)
+            }
             (Some(pair), Change::Deadline) => match pair.deadline_ms {
                 Some(at) => Command::Expire { key, ms: at as i64, absolute: true, condition: None },
                 None => Command::Persist { key },
@@ -244,15 +248,15 @@ impl Sandbox {
         flushes.chain(touches).chain(changes).map(|command| Ok(command.encoded()?)).collect()
     }
 
-    fn knows(&self, key: &[u8]) -> bool {
+    fn has_copy(&self, key: &[u8]) -> bool {
         self.known.contains(key)
             || self.changed.contains_key(key)
             || self.flushed[usize::from(database_of(key).0)]
     }
 
     fn need(&mut self, key: &[u8]) {
-        if !self.knows(key) && self.needs.keys.insert(key.to_vec()) {
-            self.noted_bytes += key.len() as u64 + NOTE_BYTES;
+        if !self.has_copy(key) && self.needs.keys.insert(key.to_vec()) {
+            self.tracked_bytes += key.len() as u64 + TRACKING_BYTES;
         }
     }
 
@@ -260,7 +264,7 @@ impl Sandbox {
         self.needs.op |= self.random.is_none();
     }
 
-    fn begin_to_write(&mut self) -> Result<(), Refusal> {
+    fn check_writable(&mut self) -> Result<(), Refusal> {
         if self.is_read_only {
             return Err(Refusal::Plain("ERR Write commands are not allowed from read-only scripts."));
         }
@@ -268,15 +272,15 @@ impl Sandbox {
         Ok(())
     }
 
-    fn note(&mut self, key: &[u8], change: Change) {
-        let noted = self.changed.entry(key.to_vec()).or_insert_with(|| {
-            self.noted_bytes += key.len() as u64 + NOTE_BYTES;
+    fn record_change(&mut self, key: &[u8], change: Change) {
+        let recorded = self.changed.entry(key.to_vec()).or_insert_with(|| {
+            self.tracked_bytes += key.len() as u64 + TRACKING_BYTES;
             change
         });
-        *noted = change.max(*noted);
+        *recorded = change.max(*recorded);
     }
 
-    /// The keys that are like a pattern: those that are held here, and those of the group of which nothing else is known.
+    /// Returns the keys that match `pattern`: the group's listing, overlaid with the local copies.
     pub fn list(&mut self, database: u8, pattern: &[u8]) -> Result<Vec<Reply>, Refusal> {
         self.scan(database, pattern, 0, usize::MAX).map(|(_, keys)| keys)
     }
@@ -293,15 +297,15 @@ impl Sandbox {
         let listing = (database, pattern.to_vec());
         let listed = self.listings.get(&listing);
         if listed.is_none() && self.needs.listings.insert(listing) {
-            self.noted_bytes += pattern.len() as u64 + NOTE_BYTES;
+            self.tracked_bytes += pattern.len() as u64 + TRACKING_BYTES;
         }
-        let place = |key: &Vec<u8>| cursor_of(&name_in(database, key));
+        let position = |key: &Vec<u8>| cursor_of(&name_in(database, key));
         let listed =
-            listed.map_or(&[][..], |listed| &listed[listed.partition_point(|key| place(key) < from)..]);
-        let end = listed.get(count).map(|key| place(key).max(from + 1));
+            listed.map_or(&[][..], |listed| &listed[listed.partition_point(|key| position(key) < from)..]);
+        let end = listed.get(count).map(|key| position(key).max(from + 1));
         let is_before_end = |cursor| end.is_none_or(|end| cursor < end);
-        let listed = &listed[..listed.partition_point(|key| is_before_end(place(key)))];
-        let others = listed.iter().filter(|key| !self.knows(&name_in(database, key)));
+        let listed = &listed[..listed.partition_point(|key| is_before_end(position(key)))];
+        let others = listed.iter().filter(|key| !self.has_copy(&name_in(database, key)));
         let (mut all, mut cursor) = (others.cloned().map(Reply::Bulk).collect::<Vec<_>>(), from);
         loop {
             let step = self.store.scan(database, cursor, SCAN_COUNT_MIN, pattern, usize::MAX);
@@ -316,12 +320,12 @@ impl Sandbox {
     }
 }
 
-fn setting<'a>(key: &'a [u8], value: &'a [u8], deadline_ms: Option<u64>) -> Command<'a> {
+fn set_command<'a>(key: &'a [u8], value: &'a [u8], deadline_ms: Option<u64>) -> Command<'a> {
     let expiry = deadline_ms.map_or(Expiry::Never, |at| Expiry::At(at as i64));
     Command::SetWith { key, value, options: SetOptions { expiry, ..SetOptions::default() } }
 }
 
-/// Whether nothing depends on what its keys held.
+/// Returns whether the command is independent of its keys' previous contents.
 fn overwrites(command: &Command<'_>) -> bool {
     match command {
         Command::Set { .. } | Command::MSet { .. } => true,
@@ -337,20 +341,20 @@ mod tests {
     use proptest::prelude::*;
 
     fn run(sandbox: &mut Sandbox, line: &str) -> Result<Reply, Refusal> {
-        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        find(line.split(' ').next().unwrap(), &words[1..])?.execute(sandbox, &words[1..])
+        let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        find(line.split(' ').next().unwrap(), &args[1..])?.execute(sandbox, &args[1..])
     }
 
-    fn group() -> KvStore {
+    fn initial_store() -> KvStore {
         let mut store = KvStore::at(1000);
         store.set(b"a", b"1", None);
         store.set(b"b", b"2", Some(9000));
         store
     }
 
-    /// With copies of these keys.
+    /// Returns a sandbox with copies of `keys`.
     fn sandbox(keys: &BTreeSet<Vec<u8>>) -> Sandbox {
-        let mut store = group();
+        let mut store = initial_store();
         for key in [b"a", b"b"].into_iter().filter(|key| !keys.contains(&key[..])) {
             store.remove(key);
         }
@@ -365,29 +369,29 @@ mod tests {
         msetnx [abc] 1 [abc] 2|getex [abc] (PERSIST|PX 10)|dbsize|flushdb";
 
     proptest! {
-        /// Also if deadlines that were set come before the group executes it.
+        /// This must hold even if a deadline passes before the effects are applied.
         #[test]
         fn execution_on_copied_keys_matches_execution_on_the_store(lines in proptest::collection::vec(LINES, 1..8), late_ms in 0..100_u64) {
             let play = |sandbox: &mut Sandbox| lines.iter().map(|line| run(sandbox, line)).collect::<Vec<_>>();
             let all = BTreeSet::from([b"a", b"b", b"c"].map(|key| key.to_vec()));
-            let mut whole = sandbox(&all);
-            let expected = play(&mut whole);
+            let mut complete = sandbox(&all);
+            let expected = play(&mut complete);
             let mut keys = BTreeSet::new();
             let (replies, effects) = loop {
-                let mut some = sandbox(&keys);
-                let replies = play(&mut some);
-                match some.take_needs() {
+                let mut partial = sandbox(&keys);
+                let replies = play(&mut partial);
+                match partial.take_needs() {
                     Some(needs) => keys.extend(needs.keys),
-                    None => break (replies, some.effects().unwrap()),
+                    None => break (replies, partial.effects().unwrap()),
                 }
             };
             prop_assert_eq!(replies, expected);
-            let mut group = group();
+            let mut group = initial_store();
             group.advance(1000 + late_ms);
-            whole.store.advance(1000 + late_ms);
+            complete.store.advance(1000 + late_ms);
             effects.iter().for_each(|command| group.apply(command, &mut Vec::new()));
             for key in &all {
-                prop_assert_eq!(group.get(key), whole.store.get(key));
+                prop_assert_eq!(group.get(key), complete.store.get(key));
             }
         }
     }
@@ -396,7 +400,7 @@ mod tests {
         #[test]
         fn an_undone_request_leaves_no_trace(requests in proptest::collection::vec((proptest::collection::vec(LINES, 1..4), any::<bool>()), 1..6)) {
             let all = BTreeSet::from([b"a", b"b", b"c"].map(|key| key.to_vec()));
-            let (mut shared, mut serial, mut group) = (sandbox(&all), sandbox(&all), group());
+            let (mut shared, mut serial, mut group) = (sandbox(&all), sandbox(&all), initial_store());
             for (lines, is_kept) in requests {
                 let play = |sandbox: &mut Sandbox| lines.iter().map(|line| run(sandbox, line)).collect::<Vec<_>>();
                 let before = shared.effects();
@@ -429,7 +433,8 @@ mod tests {
 
     #[test]
     fn a_remaining_ttl_needs_the_time_of_a_new_op() {
-        let mut sandbox = Sandbox::new(group(), [b"a".to_vec(), b"b".to_vec()].into(), BTreeMap::new());
+        let mut sandbox =
+            Sandbox::new(initial_store(), [b"a".to_vec(), b"b".to_vec()].into(), BTreeMap::new());
         run(&mut sandbox, "pttl a").unwrap();
         assert_eq!(sandbox.take_needs(), None);
         run(&mut sandbox, "pttl b").unwrap();
@@ -437,12 +442,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_overwritten_is_not_read_and_is_written_once() {
+    fn overwritten_key_is_not_fetched_and_is_written_once() {
         let mut sandbox = sandbox(&BTreeSet::new());
         for line in ["set a 1", "incr a", "setex a 5 x"] {
             run(&mut sandbox, line).unwrap();
         }
         assert_eq!(sandbox.take_needs(), None);
-        assert_eq!(sandbox.effects().unwrap(), [setting(b"a", b"x", Some(6000)).encoded().unwrap()]);
+        assert_eq!(sandbox.effects().unwrap(), [set_command(b"a", b"x", Some(6000)).encoded().unwrap()]);
     }
 }

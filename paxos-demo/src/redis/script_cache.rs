@@ -1,4 +1,4 @@
-//! Scripts that clients name by their hash.
+//! The local script cache for EVALSHA.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -6,13 +6,13 @@ use std::time::Instant;
 
 use sha1::{Digest, Sha1};
 
-/// What all of them may take, with so much for each besides its text.
-const KNOWN_BYTES: usize = 16 << 20;
-const EACH_BYTES: usize = 256;
+/// The cache's size limit, and the overhead that each script counts towards it.
+const CACHE_BYTES_MAX: usize = 16 << 20;
+const ENTRY_OVERHEAD_BYTES: usize = 256;
 
-/// Scripts by their SHA-1, in hexadecimal; those that came first are forgotten first.
+/// A FIFO cache of scripts, keyed by hexadecimal SHA-1.
 #[derive(Clone, Debug, Default)]
-pub struct Scripts(Arc<Mutex<Known>>);
+pub struct Scripts(Arc<Mutex<Cache>>);
 
 /// Why a script is cached.
 #[derive(Copy, Clone, Debug)]
@@ -26,71 +26,72 @@ pub(super) enum Origin {
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct Cache {
     by_hash: HashMap<String, (Arc<[u8]>, Origin)>,
     order: VecDeque<String>,
     bytes: usize,
 }
 
 impl Scripts {
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn cache(&self) -> MutexGuard<'_, Cache> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Remembers one; its hash, and itself.
+    /// Caches a script, and returns its hash and the shared source.
     pub fn keep(&self, source: &[u8]) -> (String, Arc<[u8]>) {
         self.insert(source, Origin::Local)
     }
 
     pub(super) fn insert(&self, source: &[u8], origin: Origin) -> (String, Arc<[u8]>) {
         let hash = hash_of(source);
-        let mut known = self.known();
-        if let Some((source, old)) = known.by_hash.get_mut(&hash) {
+        let mut cache = self.cache();
+        if let Some((source, old)) = cache.by_hash.get_mut(&hash) {
             *old = origin;
             return (hash, Arc::clone(source));
         }
         let source: Arc<[u8]> = source.into();
-        known.bytes += source.len() + EACH_BYTES;
-        known.by_hash.insert(hash.clone(), (Arc::clone(&source), origin));
-        known.order.push_back(hash.clone());
-        while known.bytes > KNOWN_BYTES
-            && let Some(oldest) = known.order.pop_front()
+        cache.bytes += source.len() + ENTRY_OVERHEAD_BYTES;
+        cache.by_hash.insert(hash.clone(), (Arc::clone(&source), origin));
+        cache.order.push_back(hash.clone());
+        while cache.bytes > CACHE_BYTES_MAX
+            && let Some(oldest) = cache.order.pop_front()
         {
-            known.bytes -= known.by_hash.remove(&oldest).map_or(0, |(source, _)| source.len() + EACH_BYTES);
+            cache.bytes -=
+                cache.by_hash.remove(&oldest).map_or(0, |(source, _)| source.len() + ENTRY_OVERHEAD_BYTES);
         }
         (hash, source)
     }
 
-    /// How many there are, and what they take.
+    /// Returns the number of cached scripts and their size in bytes.
     pub fn size(&self) -> (usize, usize) {
-        let known = self.known();
-        (known.order.len(), known.bytes)
+        let cache = self.cache();
+        (cache.order.len(), cache.bytes)
     }
 
-    /// Forgets all of them.
+    /// Empties the cache.
     pub fn forget(&self) {
-        *self.known() = Known::default();
+        *self.cache() = Cache::default();
     }
 
-    /// The one that is meant.
+    /// Looks up a script by its hash.
     pub fn get(&self, hash: &[u8]) -> Option<Arc<[u8]>> {
         self.find(hash).map(|(source, _)| source)
     }
 
     pub(super) fn mark_flushed(&self, hash: &[u8]) {
         if let Some((_, origin @ Origin::Group(_))) =
-            self.known().by_hash.get_mut(&String::from_utf8_lossy(hash).to_lowercase())
+            self.cache().by_hash.get_mut(&String::from_utf8_lossy(hash).to_lowercase())
         {
             *origin = Origin::Flushed;
         }
     }
 
     pub(super) fn find(&self, hash: &[u8]) -> Option<(Arc<[u8]>, Origin)> {
-        self.known().by_hash.get(&String::from_utf8_lossy(hash).to_lowercase()).cloned()
+        self.cache().by_hash.get(&String::from_utf8_lossy(hash).to_lowercase()).cloned()
     }
 }
 
-/// SHA-1 in hexadecimal, as clients name scripts.
+/// Returns the SHA-1 of `bytes` in hexadecimal.
 pub fn hash_of(bytes: &[u8]) -> String {
     let digits = Sha1::digest(bytes).into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
     digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()

@@ -1,4 +1,4 @@
-//! EVAL and SCRIPT: which script a client means. It is executed optimistically.
+//! The EVAL and SCRIPT commands. This module resolves a request's script, which then executes optimistically.
 //!
 //! From protocol version 3 the group stores the scripts of SCRIPT LOAD, and each replica caches them. Those of EVAL stay local.
 
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::lua::{self, Script};
 use super::optimistic::{self, Scheduler, Step};
 use super::options::number;
-use super::outcome::{Refusal, Rest, TOO_NEW, printable};
+use super::outcome::{Args, Refusal, TOO_NEW, printable};
 use super::pipeline::Pipeline;
 pub use super::script_cache::Scripts;
 use super::script_cache::{Origin, hash_of};
@@ -19,51 +19,53 @@ use crate::store::scripting::{ScriptCommand, Sha};
 /// How long EVALSHA trusts its copy of a script, which another replica may have flushed.
 const COPY_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// Flags of a script that are about what does not exist here.
-const IDLE_FLAGS: [&[u8]; 5] = [b"", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"];
+/// Shebang flags for Redis features that do not exist here.
+const IGNORED_FLAGS: [&[u8]; 5] =
+    [b"", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"];
 
-/// What one of these commands asks for; its arguments were counted.
-pub(super) async fn read(
+/// Turns an EVAL-family request into a step, or executes SCRIPT. The caller has checked the arity.
+pub(super) async fn prepare(
     scheduler: &Scheduler,
     pipeline: &mut Pipeline,
     scripts: &Scripts,
     database: u8,
     name: &str,
-    rest: Rest<'_>,
+    args: Args<'_>,
 ) -> Result<Step, Refusal> {
     pipeline.read_from(None);
     if name == "script" {
-        return Box::pin(manage(scheduler, pipeline, scripts, rest)).await.map(Step::Said);
+        return Box::pin(execute_subcommand(scheduler, pipeline, scripts, args)).await.map(Step::Answered);
     }
-    let count = usize::try_from(number(rest[1])?)
+    let count = usize::try_from(number(args[1])?)
         .map_err(|_| Refusal::Plain("ERR Number of keys can't be negative"))?;
-    let (keys, arguments) = rest[2..]
+    let (keys, arguments) = args[2..]
         .split_at_checked(count)
         .ok_or(Refusal::Plain("ERR Number of keys can't be greater than number of args"))?;
     let source = match name.starts_with("evalsha") {
-        true => find(pipeline, scripts, rest[0], COPY_AGE_MAX)
+        true => find(pipeline, scripts, args[0], COPY_AGE_MAX)
             .await?
             .ok_or(Refusal::Plain("NOSCRIPT No matching script. Please use EVAL."))?,
-        false => scripts.keep(rest[0]).1,
+        false => scripts.keep(args[0]).1,
     };
     let writes = may_write(&source)? && !name.ends_with("_ro");
-    let owned = |all: Rest<'_>| all.iter().map(|one| one.to_vec()).collect();
+    let owned = |items: Args<'_>| items.iter().map(|item| item.to_vec()).collect();
     Ok(Step::Script(Script { source, database, keys: owned(keys), arguments: owned(arguments), writes }))
 }
 
-/// By its first line, if that is as `#!lua flags=no-writes`.
+/// Validates the shebang line, and returns `false` if it has the flag `no-writes`.
 fn may_write(source: &[u8]) -> Result<bool, Refusal> {
-    let wrong = |what: &str, word: &[u8]| Refusal::Said(format!("ERR {what}: {}", printable(word)));
-    let mut words = lua::split(source).0.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+    let error = |message: &str, word: &[u8]| Refusal::Said(format!("ERR {message}: {}", printable(word)));
+    let mut words =
+        lua::split_shebang(source).0.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
     if let Some(engine) = words.next().filter(|engine| *engine != b"#!lua") {
-        return Err(wrong("Unexpected engine in script shebang", engine));
+        return Err(error("Unexpected engine in script shebang", engine));
     }
     let mut writes = true;
     for word in words {
-        let flags = word.strip_prefix(b"flags=").ok_or_else(|| wrong("Unknown lua shebang option", word))?;
-        for flag in flags.split(|byte| *byte == b',').filter(|flag| !IDLE_FLAGS.contains(flag)) {
+        let flags = word.strip_prefix(b"flags=").ok_or_else(|| error("Unknown lua shebang option", word))?;
+        for flag in flags.split(|byte| *byte == b',').filter(|flag| !IGNORED_FLAGS.contains(flag)) {
             if flag != b"no-writes" {
-                return Err(wrong("Unexpected flag in script shebang", flag));
+                return Err(error("Unexpected flag in script shebang", flag));
             }
             writes = false;
         }
@@ -84,15 +86,15 @@ async fn find(
         _ => {}
     }
     let Ok(sha) = Sha::try_from(hash.to_ascii_lowercase()) else { return Ok(None) };
-    let asked = Instant::now();
-    let result = match pipeline.ask_encoded(&ScriptCommand::Source { sha }.encoded()?).await {
+    let requested_at = Instant::now();
+    let result = match pipeline.request_encoded(&ScriptCommand::Source { sha }.encoded()?).await {
         Err(refusal) if refusal.starts_with(TOO_NEW) => return Ok(None),
         result => result?,
     };
     pipeline.written();
     Ok(match Outcome::parse(&result)? {
         Outcome::Value(source) if hash_of(source).as_bytes() == sha => {
-            Some(scripts.insert(source, Origin::Group(asked)).1)
+            Some(scripts.insert(source, Origin::Group(requested_at)).1)
         }
         _ => {
             scripts.mark_flushed(hash);
@@ -101,18 +103,18 @@ async fn find(
     })
 }
 
-/// SCRIPT LOAD, EXISTS and FLUSH.
-pub(super) async fn manage(
+/// Executes SCRIPT LOAD, EXISTS or FLUSH.
+pub(super) async fn execute_subcommand(
     scheduler: &Scheduler,
     pipeline: &mut Pipeline,
     scripts: &Scripts,
-    rest: Rest<'_>,
+    args: Args<'_>,
 ) -> Result<Reply, Refusal> {
-    match (&rest[0].to_ascii_lowercase()[..], &rest[1..]) {
+    match (&args[0].to_ascii_lowercase()[..], &args[1..]) {
         (b"load", [source]) => {
             may_write(source)?;
             if let error @ Reply::Error(_) =
-                optimistic::one(scheduler, pipeline, Step::Compile(source.to_vec())).await?
+                optimistic::execute_one(scheduler, pipeline, Step::Compile(source.to_vec())).await?
             {
                 return Ok(error);
             }
@@ -148,7 +150,7 @@ async fn replicate(pipeline: &mut Pipeline, command: ScriptCommand<'_>) -> Resul
     if command.len() > pipeline.command_bytes_max() || !pipeline.has_version_3().await? {
         return Ok(false);
     }
-    match pipeline.ask_encoded(&command).await {
+    match pipeline.request_encoded(&command).await {
         Err(refusal) if refusal.starts_with("OOM ") => Ok(false),
         result => result.map(|_| true),
     }

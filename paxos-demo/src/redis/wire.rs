@@ -1,48 +1,46 @@
-//! RESP2 on the wire: requests to arguments, replies to bytes.
+//! The RESP request parser.
 //!
-//! Anybody can connect, so a request is an array of bulk strings (or an inline line, which people type into netcat),
-//! of bounded size, never nested. What is wrong is said in
-//! Redis's own words, and the connection ends. A request that arrives byte by byte is looked over once
-//! ([`Progress`]).
+//! Input is untrusted, so a request must be a flat, bounded array of bulk strings, or an inline command.
+//! Errors use Redis's wording. The parser is incremental ([`Progress`]), so a request that arrives in small
+//! chunks is not rescanned for each.
 
 pub use super::reply::{Protocol, Reply, write_reply};
 mod inline;
 
 use crate::store::VALUE_BYTES_MAX;
 
-/// Longest argument. What the group takes may be less: that is refused by [`super::pipeline`] with an error
-/// of its own, and the connection goes on.
+/// The longest argument. If the group's limit is lower, [`super::pipeline`] rejects the command and the connection stays open.
 pub const ARGUMENT_BYTES_MAX: usize = VALUE_BYTES_MAX;
 /// Longest request.
 pub const REQUEST_BYTES_MAX: usize = ARGUMENT_BYTES_MAX + 64 * 1024;
-/// Longest line: a request that somebody types, or a length.
+/// The longest inline command or length line.
 pub const LINE_BYTES_MAX: usize = 64 * 1024;
-/// Most arguments of one request. Their list takes 1 MiB then, not three times the bytes that they came in.
+/// The most arguments per request. This bounds their list to 1 MiB, which could otherwise be three times the request's size.
 pub const ARGUMENTS_MAX: usize = 65_536;
 
-/// Longest argument of a request that is passed over, and most arguments: what Redis takes.
-const PASSED_BYTES_MAX: usize = 512 << 20;
-const PASSED_ARGUMENTS_MAX: usize = 1 << 20;
+/// The limits for skipping an oversized request. They equal Redis's limits for accepting one.
+const SKIPPED_BYTES_MAX: usize = 512 << 20;
+const SKIPPED_ARGUMENTS_MAX: usize = 1 << 20;
 
-/// The rest of a request that is longer than allowed. It is passed over, and the connection goes on with what follows: one that
-/// ended would make its client send everything again, what was executed too.
+/// The unread part of an oversized request. It is skipped, because closing the connection would make the
+/// client resend requests that were already executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Excess {
-    /// Bytes of the argument that comes, with its end.
+    /// The remaining bytes of the current argument, including its CRLF.
     bytes: usize,
-    /// Arguments behind it.
+    /// The number of arguments after the current one.
     left: usize,
-    /// What would have been allowed.
+    /// The limit to name in the error.
     argument_bytes_max: usize,
 }
 
 impl Excess {
-    /// Passes over what there is of it: how many bytes, and whether that was the end.
+    /// Skips input. Returns the number of bytes skipped, and whether the request has ended.
     pub fn pass(&mut self, input: &[u8]) -> Result<(usize, bool), ProtocolError> {
         let mut at = 0;
         loop {
-            let passed = self.bytes.min(input.len() - at);
-            (self.bytes, at) = (self.bytes - passed, at + passed);
+            let skipped = self.bytes.min(input.len() - at);
+            (self.bytes, at) = (self.bytes - skipped, at + skipped);
             if self.bytes > 0 || self.left == 0 {
                 return Ok((at, self.bytes == 0));
             }
@@ -52,53 +50,53 @@ impl Excess {
     }
 }
 
-/// What is wrong with a request.
+/// An invalid request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// The number of arguments.
+    /// The argument count is invalid.
     #[error("invalid multibulk length")]
     MultibulkLength,
-    /// The length of one.
+    /// An argument's length is invalid.
     #[error("invalid bulk length")]
     BulkLength,
-    /// Something else where an argument should begin.
+    /// An argument does not start with `$`.
     #[error("expected '$', got '{0}'")]
     Expected(char),
-    /// A line that does not end.
+    /// A line exceeds [`LINE_BYTES_MAX`].
     #[error("too big {0}")]
     TooBigLine(&'static str),
-    /// A quote that is not closed, or not the end of its word.
+    /// A quote is not closed, or is not followed by whitespace.
     #[error("unbalanced quotes in request")]
     UnbalancedQuotes,
-    /// Nobody returns this any more.
+    /// No longer returned; see [`Self::TooLong`].
     #[error("too big request: the limit is {REQUEST_BYTES_MAX} bytes")]
     TooBig,
-    /// More than this server takes, of something that Redis would: after so many bytes its rest can be passed over.
+    /// The request exceeds this server's limits, but not Redis's. Holds the bytes consumed and the part still to skip.
     #[error(
         "request too large, not executed: the limits are {} bytes per argument, {REQUEST_BYTES_MAX} bytes in \
          total and {ARGUMENTS_MAX} arguments", .1.argument_bytes_max
     )]
     TooLong(usize, Excess),
-    /// What else there is.
+    /// Any other error.
     #[error("{0}")]
     Malformed(String),
 }
 
-/// A request's arguments and its length in bytes; `None` if it is not there as a whole yet.
+/// A request's arguments and its length in bytes, or `None` if it is incomplete.
 pub type Found<'a> = Result<Option<(Vec<&'a [u8]>, usize)>, ProtocolError>;
 
-/// How far a request that is not there as a whole was looked over: what is known is not looked at again.
+/// The parser's position in an incomplete request.
 #[derive(Debug)]
 pub struct Progress {
-    /// Where the next argument begins; 0 as long as their number is not known.
+    /// The offset of the next argument, or 0 until the argument count has been parsed.
     at: usize,
-    /// Arguments from there on.
+    /// The number of arguments still to parse.
     left: usize,
     argument_bytes_max: usize,
 }
 
 impl Progress {
-    /// Nothing yet, of requests whose arguments have so many bytes at most, and never more than [`ARGUMENT_BYTES_MAX`].
+    /// Creates a parser state that limits arguments to `bytes_max`, or [`ARGUMENT_BYTES_MAX`] if that is lower.
     pub fn of_arguments(bytes_max: usize) -> Self {
         Self { at: 0, left: 0, argument_bytes_max: bytes_max.min(ARGUMENT_BYTES_MAX) }
     }
@@ -110,8 +108,10 @@ impl Default for Progress {
     }
 }
 
-/// The first request in `input`. `progress` is that of the last call if there was none and `input` has grown since;
-/// `text` is empty, and holds the arguments if they are not in `input` as they are meant.
+/// Parses the first request in `input`.
+///
+/// After `Ok(None)`, call again with the same `progress` once more input has arrived. `text` must be empty,
+/// and receives the unescaped arguments of an inline command.
 pub fn next_request<'a>(input: &'a [u8], progress: &mut Progress, text: &'a mut Vec<u8>) -> Found<'a> {
     let found = match input.first() {
         None => Ok(None),
@@ -124,8 +124,8 @@ pub fn next_request<'a>(input: &'a [u8], progress: &mut Progress, text: &'a mut 
     found
 }
 
-/// [`next_request`] for what nearly all requests are: a few short arguments that have arrived together. How many of `arguments` they
-/// are, and the length; `None` for anything else, right or wrong.
+/// The fast path of [`next_request`], for a complete request with a few short arguments. Returns their count
+/// and the request's length, or `None` for any other input.
 #[inline]
 pub(super) fn short_request<'a>(
     input: &'a [u8],
@@ -140,11 +140,11 @@ pub(super) fn short_request<'a>(
         while let (..5, Some(digit @ b'0'..=b'9')) = (at, rest.get(at)) {
             (at, length) = (at + 1, 10 * length + usize::from(digit - b'0'));
         }
-        let ([b'\r', b'\n', bytes @ .., b'\r', b'\n'], behind) = rest[at..].split_at_checked(length + 4)?
+        let ([b'\r', b'\n', bytes @ .., b'\r', b'\n'], tail) = rest[at..].split_at_checked(length + 4)?
         else {
             return None;
         };
-        (*argument, rest) = (bytes, behind);
+        (*argument, rest) = (bytes, tail);
         if length > progress.argument_bytes_max {
             return None;
         }
@@ -169,11 +169,11 @@ fn array<'a>(input: &'a [u8], progress: &mut Progress) -> Found<'a> {
         let Some((count, at)) = count else { return Ok(None) };
         *progress = match usize::try_from(count) {
             Ok(left) if left <= ARGUMENTS_MAX => Progress { at, left, argument_bytes_max },
-            Ok(left) if left <= PASSED_ARGUMENTS_MAX => {
+            Ok(left) if left <= SKIPPED_ARGUMENTS_MAX => {
                 return Err(ProtocolError::TooLong(at, Excess { bytes: 0, left, argument_bytes_max }));
             }
             Ok(_) => return Err(ProtocolError::MultibulkLength),
-            // Redis takes less than nothing for nothing.
+            // Redis treats a negative count as zero.
             Err(_) => Progress { at, left: 0, argument_bytes_max },
         };
         if progress.left == 0 {
@@ -198,36 +198,36 @@ fn array<'a>(input: &'a [u8], progress: &mut Progress) -> Found<'a> {
         *progress = Progress { at: end, left: progress.left - 1, argument_bytes_max };
     }
     if !is_new {
-        // Those that came first are not among them.
+        // Parse again to collect the arguments that earlier calls passed.
         return array(&input[..progress.at], &mut Progress::default());
     }
     Ok(Some((arguments, progress.at)))
 }
 
-/// How long the argument is that begins at `at`, and where it does behind that; `None` if that is not there yet.
+/// Returns the length of the argument at `at` and the offset of its data, or `None` if its header is incomplete.
 fn argument_length(input: &[u8], at: usize) -> Result<Option<(usize, usize)>, ProtocolError> {
     match input.get(at) {
         None => return Ok(None),
         Some(b'$') => {}
-        // An error ends with its line: what would end it earlier is told as a space, as by Redis.
+        // Like Redis, replace control characters, which could end the error line.
         Some(&other) => {
-            let said = Some(char::from(other)).filter(|said| !said.is_control());
-            return Err(ProtocolError::Expected(said.unwrap_or(' ')));
+            let found = Some(char::from(other)).filter(|found| !found.is_control());
+            return Err(ProtocolError::Expected(found.unwrap_or(' ')));
         }
     }
     let length = number(input, at + 1, "bulk count string", ProtocolError::BulkLength)?;
     let Some((length, next)) = length else { return Ok(None) };
     match usize::try_from(length) {
-        Ok(length) if length <= PASSED_BYTES_MAX => Ok(Some((length, next))),
+        Ok(length) if length <= SKIPPED_BYTES_MAX => Ok(Some((length, next))),
         _ => Err(ProtocolError::BulkLength),
     }
 }
 
-/// The line that begins at `from`, without its end, and where the next begins.
+/// Returns the line at `from` without its terminator, and the offset of the next line.
 fn line<'a>(
     input: &'a [u8],
     from: usize,
-    what: &'static str,
+    label: &'static str,
 ) -> Result<Option<(&'a [u8], usize)>, ProtocolError> {
     let rest = input.get(from..).unwrap_or_default();
     match rest.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n') {
@@ -235,7 +235,7 @@ fn line<'a>(
             let line = &rest[..end];
             Ok(Some((line.strip_suffix(b"\r").unwrap_or(line), from + end + 1)))
         }
-        None if rest.len() >= LINE_BYTES_MAX => Err(ProtocolError::TooBigLine(what)),
+        None if rest.len() >= LINE_BYTES_MAX => Err(ProtocolError::TooBigLine(label)),
         None => Ok(None),
     }
 }
@@ -243,10 +243,10 @@ fn line<'a>(
 fn number(
     input: &[u8],
     from: usize,
-    what: &'static str,
+    label: &'static str,
     error: ProtocolError,
 ) -> Result<Option<(i64, usize)>, ProtocolError> {
-    let Some((digits, next)) = line(input, from, what)? else { return Ok(None) };
+    let Some((digits, next)) = line(input, from, label)? else { return Ok(None) };
     let number = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()).ok_or(error)?;
     Ok(Some((number, next)))
 }
@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_request_is_read_as_any_other_or_not_at_all() {
+    fn fast_path_agrees_with_general_parser() {
         let whole = b"*3\r\n$3\r\nset\r\n$0\r\n\r\n$12\r\nab\r\n$1\r\ncdef\r\n*";
         let mut read = 0;
         for (at, byte) in (0..whole.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
@@ -315,39 +315,38 @@ mod tests {
     }
 
     #[test]
-    fn what_arrives_in_pieces_is_looked_over_once() {
+    fn partial_request_is_not_rescanned() {
         let request = request(&vec![&b""[..]; ARGUMENTS_MAX]);
         let mut progress = Progress::default();
         for end in request.len() - 10_000..request.len() {
             assert_eq!(next_from(&request[..end], &mut progress), Ok(None));
-            assert!(progress.at + 2 * "$0\r\n\r\n".len() > end, "the next call goes on at {}", progress.at);
+            assert!(progress.at + 2 * "$0\r\n\r\n".len() > end, "parsing resumes at {}", progress.at);
         }
         assert_eq!(next_from(&request, &mut progress).unwrap().unwrap().1, request.len());
     }
 
     #[test]
-    fn what_is_wrong_is_said_in_redis_words() {
-        let said = |bytes: &[u8]| next(bytes).unwrap_err().to_string();
-        assert_eq!(said(b"*x\r\n"), "invalid multibulk length");
-        assert_eq!(said(b"*99999999\r\n"), "invalid multibulk length");
-        assert_eq!(said(b"get \"k\r\n"), "unbalanced quotes in request");
-        assert_eq!(said(b"*1\r\n:5\r\n"), "expected '$', got ':'");
-        assert_eq!(said(b"*1\r\n*1\r\n"), "expected '$', got '*'");
-        assert_eq!(said(b"*1\r\n\n"), "expected '$', got ' '", "no line of its own");
-        assert_eq!(said(b"*1\r\n$-1\r\n"), "invalid bulk length");
-        assert_eq!(said(b"*1\r\n$abc\r\n"), "invalid bulk length");
-        assert_eq!(said(b"*1\r\n$1000000000\r\n"), "invalid bulk length");
+    fn protocol_errors_match_redis() {
+        let error_for = |bytes: &[u8]| next(bytes).unwrap_err().to_string();
+        assert_eq!(error_for(b"*x\r\n"), "invalid multibulk length");
+        assert_eq!(error_for(b"*99999999\r\n"), "invalid multibulk length");
+        assert_eq!(error_for(b"get \"k\r\n"), "unbalanced quotes in request");
+        assert_eq!(error_for(b"*1\r\n:5\r\n"), "expected '$', got ':'");
+        assert_eq!(error_for(b"*1\r\n*1\r\n"), "expected '$', got '*'");
+        assert_eq!(error_for(b"*1\r\n\n"), "expected '$', got ' '", "the error is one line");
+        assert_eq!(error_for(b"*1\r\n$-1\r\n"), "invalid bulk length");
+        assert_eq!(error_for(b"*1\r\n$abc\r\n"), "invalid bulk length");
+        assert_eq!(error_for(b"*1\r\n$1000000000\r\n"), "invalid bulk length");
         let endless = vec![b'1'; LINE_BYTES_MAX];
-        assert_eq!(said(&endless), "too big inline request");
-        assert_eq!(said(&[b"*", &endless[..]].concat()), "too big mbulk count string");
-        assert_eq!(said(&[b"*1\r\n$", &endless[..]].concat()), "too big bulk count string");
-        assert!(!said(b"*1\r\n$2\r\nabXX").is_empty());
+        assert_eq!(error_for(&endless), "too big inline request");
+        assert_eq!(error_for(&[b"*", &endless[..]].concat()), "too big mbulk count string");
+        assert_eq!(error_for(&[b"*1\r\n$", &endless[..]].concat()), "too big bulk count string");
+        assert!(!error_for(b"*1\r\n$2\r\nabXX").is_empty());
         assert_eq!(next(&request(&[&vec![0; ARGUMENT_BYTES_MAX]])).unwrap().unwrap().0.len(), 1);
     }
 
-    /// Whatever is too much of it: nothing is done, and what follows is found.
     #[test]
-    fn what_is_too_long_is_passed_over() {
+    fn oversized_request_is_skipped() {
         let long = vec![b'$'; ARGUMENT_BYTES_MAX + 1];
         let many = vec![&b"k"[..]; ARGUMENTS_MAX + 1];
         for excessive in [
@@ -356,18 +355,18 @@ mod tests {
             request(&many),
         ] {
             let input = [&excessive[..], b"PING\r\n"].concat();
-            for piece in [1000, 16 * 1024, usize::MAX] {
+            for chunk_bytes in [1000, 16 * 1024, usize::MAX] {
                 let ProtocolError::TooLong(mut at, mut excess) = next(&input).unwrap_err() else {
                     panic!("too long")
                 };
                 loop {
-                    let end = at.saturating_add(piece).min(input.len());
-                    let (passed, is_over) = excess.pass(&input[at..end]).unwrap();
-                    at += passed;
-                    if is_over {
+                    let end = at.saturating_add(chunk_bytes).min(input.len());
+                    let (skipped, is_complete) = excess.pass(&input[at..end]).unwrap();
+                    at += skipped;
+                    if is_complete {
                         break;
                     }
-                    assert!(passed > 0, "no way on at {at}");
+                    assert!(skipped > 0, "no progress at {at}");
                 }
                 assert_eq!(&input[at..], b"PING\r\n");
             }
@@ -375,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_are_written_as_redis_writes_them() {
+    fn reply_encoding_matches_redis() {
         let written = |reply: Reply| {
             let mut output = b"before".to_vec();
             write_reply(&reply, Protocol::Resp2, &mut output);
@@ -399,7 +398,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn requests_are_found_however_they_are_cut(
+        fn parsing_is_independent_of_chunking(
             requests in prop::collection::vec(
                 prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 1..5), 1..4),
             cut in any::<prop::sample::Index>(),

@@ -1,4 +1,4 @@
-//! `paxos-demo simulate`.
+//! The `simulate` command: runs seeds in parallel and reports the first violation.
 
 use std::num::NonZero;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -20,25 +20,25 @@ use electrode_replica::simulate::{Coverage, Outcome, PLANT_HINT, Programs, Setti
 type RunSeed = fn(u64, &Setting) -> Outcome;
 
 /// Lines of the trace that are shown with a violation.
-const LINES: usize = 60;
+const TRACE_LINES: usize = 60;
 /// Shorter runs need no progress bar.
 const PROGRESS_AFTER: Duration = Duration::from_secs(2);
 
-/// Why nothing was simulated.
+/// An error that prevents a simulation from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum SimulateError {
     /// `--plant` with an unknown name.
     #[error(transparent)]
     Plant(#[from] UnknownPlant),
-    /// The kernel's bug is in its model.
+    /// The planted bug exists only in the model of the kernel programs.
     #[error("{0} is planted in the model of the kernel programs, so it cannot run with bytecode")]
     Modelled(Plant),
-    /// Kernel programs were asked for and cannot be had.
+    /// The kernel programs cannot be loaded.
     #[error(transparent)]
     Programs(#[from] electrode::Error),
 }
 
-/// Runs the command; the exit code says whether a rule was broken.
+/// Runs the command. The exit code indicates whether an invariant was violated.
 pub fn simulate(args: &SimulateArgs) -> Result<u8, SimulateError> {
     simulate_with(args, false)
 }
@@ -68,11 +68,11 @@ pub(crate) fn simulate_with(args: &SimulateArgs, has_operator: bool) -> Result<u
     };
     match args.plant.as_deref() {
         Some("list") => {
-            list();
+            list_bugs();
             return Ok(EXIT_DONE);
         }
         Some(name) => match name.parse::<Plant>() {
-            Ok(plant) => setting.plants = plant.into(),
+            Ok(bug) => setting.plants = bug.into(),
             Err(error) => {
                 eprintln!("error: {error}; {PLANT_HINT}");
                 return Ok(EXIT_USAGE);
@@ -82,30 +82,35 @@ pub(crate) fn simulate_with(args: &SimulateArgs, has_operator: bool) -> Result<u
     }
     if matches!(args.fast_path, Programs::Bytecode | Programs::Compare) {
         electrode::simulation::kernel_programs()?;
-        if let Some(plant) =
-            Plant::ALL.iter().find(|plant| setting.plants.has(**plant) && plant.is_modelled())
-        {
-            return Err(SimulateError::Modelled(*plant));
+        if let Some(bug) = Plant::ALL.iter().find(|bug| setting.plants.has(**bug) && bug.is_modelled()) {
+            return Err(SimulateError::Modelled(*bug));
         }
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     let first = args.seed.unwrap_or(0);
     let summary = run_seeds(run_seed, first, args.seeds, &setting, args.threads);
-    let seconds = begun.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     println!(
         "{} seeds starting at {first} in {seconds:.1} s: {} ops committed, {} requests completed, {:.0} s of virtual time",
         summary.seeds,
         summary.ops,
-        summary.answers,
+        summary.responses,
         summary.virtual_ns as f64 / 1e9
     );
-    let Coverage { lives, views, installs, snapshots, played_back, elections } = summary.coverage;
+    let Coverage {
+        lives: incarnations,
+        views,
+        installs,
+        snapshots,
+        played_back: replayed,
+        elections: voter_changes,
+    } = summary.coverage;
     if has_operator {
-        println!("{lives} incarnations, {views} views started, {elections} membership changes");
+        println!("{incarnations} incarnations, {views} views started, {voter_changes} membership changes");
     } else {
         println!(
-            "{lives} incarnations, {views} views started, {installs} logs installed, {snapshots} of them from a \
-         snapshot, {played_back} frames of earlier incarnations replayed, {elections} membership changes"
+            "{incarnations} incarnations, {views} views started, {installs} logs installed, {snapshots} of them from a \
+         snapshot, {replayed} frames of earlier incarnations replayed, {voter_changes} membership changes"
         );
     }
     match summary.violation {
@@ -125,28 +130,28 @@ pub(crate) fn simulate_with(args: &SimulateArgs, has_operator: bool) -> Result<u
     }
 }
 
-fn list() {
-    for plant in Plant::ALL {
-        println!("{:<4} {:<4} {}", plant.name(), plant.rule(), plant.describe());
+fn list_bugs() {
+    for bug in Plant::ALL {
+        println!("{:<4} {:<4} {}", bug.name(), bug.rule(), bug.describe());
     }
 }
 
-/// The same seed once more, this time with its trace.
+/// Reruns a failed seed with tracing, and prints the trace and the command that reproduces it.
 fn report(run_seed: RunSeed, command: &str, outcome: &Outcome, args: &SimulateArgs, setting: &Setting) {
-    let again = run_seed(outcome.seed, &Setting { trace: true, ..*setting });
-    let skip = if args.trace { 0 } else { again.lines.len().saturating_sub(LINES) };
+    let rerun = run_seed(outcome.seed, &Setting { trace: true, ..*setting });
+    let skip = if args.trace { 0 } else { rerun.lines.len().saturating_sub(TRACE_LINES) };
     if skip > 0 {
         println!("... {skip} earlier lines; --trace shows them");
     }
-    again.lines.iter().skip(skip).for_each(|line| println!("{line}"));
-    if again.trace_hash != outcome.trace_hash {
+    rerun.lines.iter().skip(skip).for_each(|line| println!("{line}"));
+    if rerun.trace_hash != outcome.trace_hash {
         println!("the rerun differed: the simulator is not deterministic");
     }
     if let Some(violation) = &outcome.violation {
         println!("seed {}: {violation}", outcome.seed);
     }
     let fast_path = args.fast_path.to_possible_value().filter(|_| args.fast_path != Programs::Stepped);
-    let mut again = format!("paxos-demo {command} --seeds 1 --seed {} --trace", outcome.seed);
+    let mut rerun = format!("paxos-demo {command} --seeds 1 --seed {} --trace", outcome.seed);
     for (flag, value) in [
         ("--plant", args.plant.clone()),
         ("--replicas", args.replicas.map(|n| n.to_string())),
@@ -155,21 +160,21 @@ fn report(run_seed: RunSeed, command: &str, outcome: &Outcome, args: &SimulateAr
         ("--fast-path", fast_path.map(|value| value.get_name().to_owned())),
     ] {
         if let Some(value) = value {
-            again.push_str(&format!(" {flag} {value}"));
+            rerun.push_str(&format!(" {flag} {value}"));
         }
     }
-    println!("reproduce with: {again}");
+    println!("reproduce with: {rerun}");
 }
 
-/// What many seeds came to.
+/// The totals over many seeds.
 #[derive(Debug, Default)]
 pub(super) struct Summary {
     pub seeds: u64,
     pub ops: u64,
-    pub answers: u64,
+    pub responses: u64,
     pub coverage: Coverage,
     pub virtual_ns: u64,
-    /// Of the lowest seed that has one.
+    /// The outcome of the lowest failing seed.
     pub violation: Option<Outcome>,
 }
 
@@ -193,7 +198,7 @@ pub(super) fn run_seeds(
                 let sender = sender;
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
-                    // Lower seeds than one that failed are still run, so that the lowest is told.
+                    // Seeds below a failed one still run, so that the lowest failure is reported.
                     if seed >= stop_at.load(Ordering::Relaxed) {
                         return;
                     }
@@ -218,7 +223,7 @@ pub(super) fn run_seeds(
 }
 
 fn collect(outcomes: &mpsc::Receiver<Outcome>, seeds: u64) -> Summary {
-    let begun = Instant::now();
+    let started = Instant::now();
     let bar = ProgressBar::hidden();
     bar.set_length(seeds);
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} seeds, {per_sec}, {eta} left");
@@ -226,14 +231,14 @@ fn collect(outcomes: &mpsc::Receiver<Outcome>, seeds: u64) -> Summary {
     let mut shown = false;
     let mut summary = Summary::default();
     for outcome in outcomes {
-        if !shown && begun.elapsed() > PROGRESS_AFTER {
+        if !shown && started.elapsed() > PROGRESS_AFTER {
             shown = true;
             bar.set_draw_target(indicatif::ProgressDrawTarget::stderr());
         }
         bar.inc(1);
         summary.seeds += 1;
         summary.ops += outcome.ops;
-        summary.answers += outcome.answers;
+        summary.responses += outcome.answers;
         summary.coverage += outcome.coverage;
         summary.virtual_ns += outcome.virtual_ns;
         let lower = summary.violation.as_ref().is_none_or(|known| outcome.seed < known.seed);

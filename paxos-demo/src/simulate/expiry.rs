@@ -11,14 +11,14 @@ use fastrand::Rng;
 
 use super::check::ttl::{LOCK_KEY, TTL_MS};
 use crate::store::{Command, Expiry, SetCondition, SetOptions};
-use electrode_replica::simulate::weather::{MS, Weather};
+use electrode_replica::simulate::fault_profile::{FaultProfile, MS};
 
 /// Holds the permanent keys, the lock and a window of requests, so only expiring keys can fill the store.
 pub(super) const STATE_BYTES_MAX: u64 = 6000;
 /// Clients fill the store for this long before each idle period.
 const FILL_NS: u64 = 100 * MS;
 
-/// Whether a seed runs this workload. The other seeds draw nothing for it.
+/// Returns whether a seed runs this workload. Other seeds draw no random numbers for it.
 pub(super) fn is_expiry_seed(seed: u64) -> bool {
     seed % 8 == 7
 }
@@ -32,13 +32,13 @@ pub(super) struct ExpiryWorkload {
 }
 
 impl ExpiryWorkload {
-    /// Also removes the faults under which a lock may legitimately expire early (L15).
-    pub(super) fn new(seed: u64, weather: &mut Weather) -> Self {
-        weather.fast_clocks = None;
-        weather.wrong_clock = weather.wrong_clock.map(|(node, ahead_ms)| (node, ahead_ms.abs()));
+    /// Creates the workload, and disables the faults under which a lock may legitimately expire early (L15).
+    pub(super) fn new(seed: u64, faults: &mut FaultProfile) -> Self {
+        faults.fast_clocks = None;
+        faults.wrong_clock = faults.wrong_clock.map(|(node, ahead_ms)| (node, ahead_ms.abs()));
         // A replayed clock report acts like a clock that is behind.
-        weather.playback_every_ns = 0;
-        weather.value_bytes_max = weather.value_bytes_max.min(40);
+        faults.playback_every_ns = 0;
+        faults.value_bytes_max = faults.value_bytes_max.min(40);
         let mut workload = Self { rng: Rng::with_seed(!seed), idle: 0..0, clock_reports_lost_until: 0 };
         workload.plan_idle_period(0);
         workload
@@ -49,7 +49,7 @@ impl ExpiryWorkload {
         self.idle = start..start + self.rng.u64(TTL_MS..3 * TTL_MS) * MS;
     }
 
-    /// A command to send in place of a regular one, if any.
+    /// Returns a command to send in place of a regular one, if any.
     pub(super) fn next_command(&mut self, now: u64) -> Option<Vec<u8>> {
         let filler = [b't', self.rng.u8(..)];
         let (key, condition) = match self.rng.u8(0..4) {

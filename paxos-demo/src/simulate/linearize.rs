@@ -1,33 +1,23 @@
-//! Is a history linearizable? Checks what clients saw against what one object, asked one request at a time,
-//! could have answered.
+//! A linearizability checker for client histories.
 //!
-//! A history is a set of operations, each with the time of its call, the time of its answer and the answer;
-//! an operation without an answer may have taken effect at any time after its call, or never. The history is
-//! linearizable if some order of its operations explains every answer and lets no operation go before one that
-//! was answered before it was called.
+//! A history is a set of operations, each with its invocation time, response time and response. An operation
+//! without a response may have taken effect at any time after its invocation, or never. The history is
+//! linearizable if some sequential order explains every response and respects real-time order.
 //!
-//! The search is that of Wing and Gong with Lowe's memory of configurations visited, with these savings:
+//! The search is that of Wing and Gong, with Lowe's memoisation of visited configurations and these optimisations:
 //!
 //! - Keys are independent, so each is checked alone ([`check_keys`]).
-//! - A read that fits goes at once: whatever order follows, it does not mind. So only writes branch.
-//! - Which operations are placed is remembered from the first one that is not, a few bits at any length of
-//!   history, and only where it branched.
-//! - Operations without an answer can be left out, so a configuration that has used more of them than one
-//!   that was seen to fail, and is otherwise the same, fails too. Of several that ask the same, the one that
-//!   was called first is used first.
-//! - Where a state can come about only once ([`Model::once`]), it is not left before all who saw it are placed.
-//! - A [`Model`] may say in which order it is best to try ([`Model::hints`]): any order finds the same answer,
-//!   but with a good one a linearizable history is read through once.
+//! - A read that matches the state is placed immediately, so only writes branch.
+//! - The set of placed operations is stored from the first unplaced one on, and only at branches.
+//! - Operations without a response are optional, so a configuration is pruned if an equal one
+//!   failed with fewer of them. Identical ones are used in invocation order.
+//! - A state that cannot recur ([`Model::once`]) is not left until all its observers are placed.
+//! - A [`Model`] may suggest a search order ([`Model::hints`]). A good one avoids backtracking.
 //!
-//! The worst case stays exponential in the number of operations that overlap on one key, so the search has a
-//! budget; [`Failure::Undecided`] is no success.
+//! The worst case is still exponential in the number of concurrent operations on one key, so the search has a
+//! budget. Exhausting it is a failure ([`Failure::Undecided`]).
 //!
-//! | file | |
-//! |---|---|
-//! | [`number`] | the model: a key that holds a number |
-//! | [`transaction`] | another one: several such keys, asked together |
-//! | `search` | the search |
-//! | `window` | which operations are placed, and which may be next |
+//! [`number`] models one integer key, and [`transaction`] models transactions over several.
 
 pub mod number;
 mod search;
@@ -38,38 +28,36 @@ use std::collections::HashSet;
 use std::fmt;
 use std::hash::Hash;
 
-/// What one object answers when it is asked one request at a time.
+/// The sequential specification of an object.
 pub trait Model {
-    /// All that later answers depend on.
+    /// The object's state.
     type State: Clone + Eq + Hash + fmt::Debug;
-    /// What is asked.
+    /// A request.
     type Request: Clone + Eq + Hash + fmt::Debug;
-    /// What is answered.
+    /// A response.
     type Answer: Clone + Eq + fmt::Debug;
 
-    /// The state before the first request.
+    /// Returns the initial state.
     fn initial() -> Self::State;
 
-    /// The state after a request, and its answer.
+    /// Returns the state after a request, and the response.
     fn apply(state: &Self::State, request: &Self::Request) -> (Self::State, Self::Answer);
 
-    /// Whether a request that was answered so left the state as it was, whatever that was: a read. Saying no
-    /// is always right, and slow.
-    fn is_read(request: &Self::Request, answer: &Self::Answer) -> bool;
+    /// Returns whether a request with this response leaves any state unchanged. Returning `false` is always correct, but slower.
+    fn is_read(request: &Self::Request, response: &Self::Answer) -> bool;
 
-    /// The one state in which a request is answered so, where there is only one.
-    fn needs(_request: &Self::Request, _answer: &Self::Answer) -> Option<Self::State> {
+    /// Returns the only state in which the request gets this response, if it is unique.
+    fn needs(_request: &Self::Request, _response: &Self::Answer) -> Option<Self::State> {
         None
     }
 
-    /// States that no order enters twice: their only origin is one operation, or the beginning. Any subset
-    /// is right; the more, the faster.
+    /// Returns states that no order enters twice, because only one operation or the initial state produces
+    /// them. Any subset is correct; a larger one is faster.
     fn once(_history: &[Operation<Self>]) -> HashSet<Self::State> {
         HashSet::new()
     }
 
-    /// For each operation how early it should be tried, among those that may be next. Decides how long the
-    /// search takes, never what it finds.
+    /// Returns a priority for each operation; lower ones are tried first. This affects only the speed of the search.
     fn hints(history: &[Operation<Self>]) -> Vec<u64> {
         history.iter().map(|operation| operation.answered.as_ref().map_or(u64::MAX, |(at, _)| *at)).collect()
     }
@@ -77,15 +65,15 @@ pub trait Model {
 
 /// One request of one client.
 ///
-/// Times are of one clock that never goes back. A call at the very time of an answer counts as concurrent
-/// with it, so whoever knows better numbers the events instead of taking the time.
+/// All times come from one monotonic clock. An invocation and a response at the same time count as
+/// concurrent, so use sequence numbers if their order is known.
 pub struct Operation<M: Model + ?Sized> {
-    /// When it was called: before the first packet left.
+    /// The invocation time, taken before the first packet is sent.
     pub called: u64,
-    /// What was asked.
+    /// The request.
     pub request: M::Request,
-    /// When the answer was there, and the answer; `None` if nobody knows what became of it. A request that
-    /// is known not to have been applied does not belong into a history.
+    /// The response time and the response, or `None` if the outcome is unknown. Omit requests that are known
+    /// not to have been applied.
     pub answered: Option<(u64, M::Answer)>,
 }
 
@@ -98,47 +86,49 @@ impl<M: Model + ?Sized> Clone for Operation<M> {
 impl<M: Model + ?Sized> fmt::Debug for Operation<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.answered {
-            Some((at, answer)) => write!(f, "[{}..{}] {:?} = {:?}", self.called, at, self.request, answer),
+            Some((at, response)) => {
+                write!(f, "[{}..{}] {:?} = {:?}", self.called, at, self.request, response)
+            }
             None => write!(f, "[{}..   ] {:?} = ?", self.called, self.request),
         }
     }
 }
 
-/// Why a history was not accepted.
+/// The reason why a history was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// No order explains it.
+    /// No order explains all responses.
     #[error("not linearizable: the best order explains only {placed} of {of} responses.\n{text}")]
     NotLinearizable {
-        /// Answers that the best order found explains.
+        /// The number of responses that the best order explains.
         placed: usize,
-        /// All answers.
+        /// The total number of responses.
         of: usize,
-        /// Where that order ends, what may come next and does not fit.
+        /// The end of that order, and the operations that could not follow it.
         text: String,
     },
-    /// The budget was too small to find an order, or that there is none.
+    /// The search exhausted its budget.
     #[error("undecided after {steps} configurations: too many requests overlap on one key")]
     Undecided {
-        /// Configurations looked at.
+        /// The number of configurations visited.
         steps: u64,
     },
 }
 
-/// A key's failure.
+/// The failure of one key's history.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("key {key}: {failure}")]
 pub struct KeyFailure {
-    /// The key, as its `Debug` shows it.
+    /// The key, formatted with `Debug`.
     pub key: String,
-    /// Why its history was not accepted.
+    /// The failure.
     pub failure: Failure,
 }
 
-/// Configurations to look at before giving up, unless the caller says otherwise: some seconds, some hundred MB.
+/// The default number of configurations to visit, which takes a few seconds and a few hundred MB.
 pub const BUDGET: u64 = 4_000_000;
 
-/// Checks the history of one object, in any order.
+/// Checks the history of one object. The operations need not be sorted.
 pub fn check<M: Model>(history: &[Operation<M>], budget: u64) -> Result<(), Failure> {
     search::Search::new(history).run(budget)
 }

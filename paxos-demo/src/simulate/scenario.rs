@@ -3,7 +3,7 @@
 use super::workload::StoreWorkload;
 use crate::store::Command;
 use electrode_replica::core::plant::{Plant, Plants};
-use electrode_replica::simulate::story::{self, Application, StoryError, Told};
+use electrode_replica::simulate::scenario::{self, Application, ParseError, ScenarioResult};
 
 const STORE: Application = Application {
     workload: || Box::new(StoreWorkload::default()),
@@ -12,21 +12,21 @@ const STORE: Application = Application {
 
 /// A parsed scenario.
 #[derive(Clone, Debug)]
-pub struct Story(story::Story);
+pub struct Scenario(scenario::Scenario);
 
-impl Story {
+impl Scenario {
     /// Parses a scenario.
-    pub fn parse(text: &str) -> Result<Self, StoryError> {
-        story::Story::parse(text).map(Self)
+    pub fn parse(text: &str) -> Result<Self, ParseError> {
+        scenario::Scenario::parse(text).map(Self)
     }
 
-    /// The planted bug that must make it fail.
+    /// Returns the planted bug that must make the scenario fail.
     pub fn plant(&self) -> Plant {
-        self.0.plant()
+        self.0.planted_bug()
     }
 
-    /// Runs it. The seed decides only how long processes take to wake up.
-    pub fn tell(&self, seed: u64, plants: Plants) -> Told {
-        self.0.tell(seed, plants, STORE)
+    /// Runs the scenario. The seed decides only how long processes take to wake up.
+    pub fn run(&self, seed: u64, bugs: Plants) -> ScenarioResult {
+        self.0.run(seed, bugs, STORE)
     }
 }

@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 use super::expiry::is_expiry_seed;
 use super::workload::StoreWorkload;
-use electrode_replica::simulate::weather::Weather;
+use electrode_replica::simulate::fault_profile::FaultProfile;
 use electrode_replica::simulate::{self, Outcome, Programs, Setting, Violation};
 
 /// Runs one seed.
@@ -18,27 +18,26 @@ pub fn run_seed(seed: u64, setting: &Setting) -> Outcome {
 /// Runs one seed with one kind of programs.
 fn run_once(seed: u64, setting: &Setting) -> Outcome {
     let mut rng = Rng::with_seed(seed);
-    let weather = Weather::draw(&mut rng, setting.replicas, setting.durability);
-    run_in(Weather { expiry: is_expiry_seed(seed), ..weather }, rng, seed, setting)
+    let faults = FaultProfile::draw(&mut rng, setting.replicas, setting.durability);
+    run_in(FaultProfile { expiry: is_expiry_seed(seed), ..faults }, rng, seed, setting)
 }
 
 /// Runs a seed's settings with another random schedule. Schedule 0 is the seed's own.
 #[cfg(test)]
 pub(super) fn run_schedule(seed: u64, schedule: u64, setting: &Setting) -> Outcome {
     let mut rng = Rng::with_seed(seed);
-    let weather = Weather::draw(&mut rng, setting.replicas, setting.durability);
+    let faults = FaultProfile::draw(&mut rng, setting.replicas, setting.durability);
     let rng = Rng::with_seed(rng.get_seed() ^ schedule);
-    run_in(Weather { expiry: is_expiry_seed(seed), ..weather }, rng, seed, setting)
+    run_in(FaultProfile { expiry: is_expiry_seed(seed), ..faults }, rng, seed, setting)
 }
 
 /// Runs a seed with the caller's fault profile.
-pub(super) fn run_in(mut weather: Weather, rng: Rng, seed: u64, setting: &Setting) -> Outcome {
-    let workload = Box::new(StoreWorkload::new(seed, &mut weather));
-    simulate::run_in(weather, rng, seed, setting, workload)
+pub(super) fn run_in(mut faults: FaultProfile, rng: Rng, seed: u64, setting: &Setting) -> Outcome {
+    let workload = Box::new(StoreWorkload::new(seed, &mut faults));
+    simulate::run_workload(faults, rng, seed, setting, workload)
 }
 
-/// Runs a seed both ways. The outcome is the bytecode's; a difference is a violation unless a rule was broken in
-/// both.
+/// Runs a seed with the model and with the bytecode. Returns the bytecode's outcome, with a violation if the runs differ.
 fn compare(seed: u64, setting: &Setting) -> Outcome {
     let run = |programs, trace| run_once(seed, &Setting { programs, trace, ..*setting });
     let (model, mut bytecode) = (run(Programs::Whole, setting.trace), run(Programs::Bytecode, setting.trace));
@@ -55,15 +54,24 @@ fn compare(seed: u64, setting: &Setting) -> Outcome {
     bytecode
 }
 
-/// The trace has all events, frames, verdicts, counters and memory; the rest is what it comes to.
-fn is_same(one: &Outcome, other: &Outcome) -> bool {
-    let key = |of: &Outcome| (of.trace_hash, of.events, of.ops, of.answers, of.virtual_ns, of.coverage);
-    key(one) == key(other) && one.verdicts == other.verdicts && one.violation == other.violation
+/// The trace hash covers all events, frames, verdicts, counters and memory. The other fields are its totals.
+fn is_same(a: &Outcome, b: &Outcome) -> bool {
+    let key = |outcome: &Outcome| {
+        (
+            outcome.trace_hash,
+            outcome.events,
+            outcome.ops,
+            outcome.answers,
+            outcome.virtual_ns,
+            outcome.coverage,
+        )
+    };
+    key(a) == key(b) && a.verdicts == b.verdicts && a.violation == b.violation
 }
 
-/// The first line in which two traces differ.
+/// Describes the first line in which two traces differ.
 fn first_difference(model: &[String], bytecode: &[String]) -> String {
-    let same = model.iter().zip(bytecode).take_while(|(one, other)| one == other).count();
+    let same = model.iter().zip(bytecode).take_while(|(a, b)| a == b).count();
     let line = |lines: &[String]| lines.get(same).cloned().unwrap_or_else(|| "nothing more".into());
     format!("line {}:\n     model: {}\n  bytecode: {}", same + 1, line(model), line(bytecode))
 }

@@ -1,6 +1,6 @@
-//! The simulation tested: it replays, it is clean, and it notices.
+//! Tests that the simulation is deterministic, finds no violation, and detects every planted bug.
 //!
-//! `paxos-demo simulate --seeds N` is the longer run of the same.
+//! `paxos-demo simulate --seeds N` runs more seeds.
 
 use electrode_testkit::by_tier;
 use fastrand::Rng;
@@ -10,18 +10,18 @@ use super::command::run_seeds;
 use super::seeds::{run_in, run_seed};
 use electrode_replica::core::plant::Plant;
 use electrode_replica::node::config::Durability;
+use electrode_replica::simulate::fault_profile::{FaultProfile, LinkModel, MS};
 use electrode_replica::simulate::operator;
-use electrode_replica::simulate::weather::{LinkModel, MS, Weather};
 
-/// Seeds that are clean in every run of the tests.
+/// Returns the number of seeds that must pass.
 fn clean_seeds() -> u64 {
     by_tier(60, 2000)
 }
 
-/// Seeds within which each planted bug has to be noticed. Most are within ten; P2 needs thousands.
-const PLANT_SEEDS: u64 = 5000;
+/// The number of seeds within which each planted bug must be detected. Most need under ten; P2 needs thousands.
+const SEEDS_PER_BUG: u64 = 5000;
 /// Schedules that are tried with a recorded seed before the search continues with later seeds.
-const PLANT_SCHEDULES: u64 = 300;
+const SCHEDULES_PER_BUG: u64 = 300;
 
 /// A seed and a schedule that expose each planted bug. A protocol change alters the run, but the seed's settings still favour the bug.
 /// The default tier therefore tries those settings with further schedules, and prints the one that it found. The full tier searches the seeds from 0.
@@ -41,12 +41,12 @@ const RECORDED_SEEDS: &[(Plant, u64, u64)] = {
 };
 
 #[test]
-fn a_seed_replays_to_the_last_event() {
+fn seed_is_deterministic() {
     for (seed, run_seed) in (0..6).flat_map(|seed| [run_seed, operator::run_seed].map(|run| (seed, run))) {
         let setting = Setting::default();
-        let (one, two) = (run_seed(seed, &setting), run_seed(seed, &setting));
-        assert_eq!((one.trace_hash, one.events), (two.trace_hash, two.events), "seed {seed}");
-        assert!(one.ops > 0, "seed {seed} did something");
+        let (first, second) = (run_seed(seed, &setting), run_seed(seed, &setting));
+        assert_eq!((first.trace_hash, first.events), (second.trace_hash, second.events), "seed {seed}");
+        assert!(first.ops > 0, "seed {seed} committed nothing");
     }
 }
 
@@ -54,7 +54,7 @@ fn a_seed_replays_to_the_last_event() {
 fn no_rule_is_broken() {
     let summary = run_seeds(run_seed, 0, clean_seeds(), &Setting::default(), None);
     if let Some(outcome) = summary.violation {
-        panic!("seed {}: {}", outcome.seed, outcome.violation.expect("it has one"));
+        panic!("seed {}: {}", outcome.seed, outcome.violation.expect("the seed failed"));
     }
     let coverage = summary.coverage;
     let enough =
@@ -62,27 +62,28 @@ fn no_rule_is_broken() {
     assert!(enough, "too little happened: {coverage:?}");
 }
 
-/// Two founders, two who come by the log, and directories that are lost: the founder that is left may know of nobody who lives.
+/// With two initial members, two added ones and lost directories, an initial member may know the address of no live peer.
 #[test]
-fn a_member_that_knows_nobody_who_is_left_asks_for_a_newer_file() {
-    let mut asked = 0;
+fn member_without_known_peers_asks_for_new_config() {
+    let mut config_updates = 0;
     for seed in 0..300 {
         let mut rng = Rng::with_seed(seed);
-        let mut weather = Weather::draw(&mut rng, Some(4), Some(Durability::Process));
-        (weather.observers, weather.grows, weather.watches) = (2, true, false);
-        (weather.vote_every_ns, weather.gone_every_ns, weather.restore_every_ns) =
+        let mut faults = FaultProfile::draw(&mut rng, Some(4), Some(Durability::Process));
+        (faults.learners, faults.grows, faults.watches) = (2, true, false);
+        (faults.voter_change_every_ns, faults.host_loss_every_ns, faults.restore_every_ns) =
             (20 * MS, 300 * MS, 30 * MS);
         // A membership change needs voters that make progress.
-        weather.fsync_ns_max = MS;
-        let outcome = run_in(weather, rng, seed, &Setting { trace: true, ..Setting::default() });
+        faults.fsync_ns_max = MS;
+        let outcome = run_in(faults, rng, seed, &Setting { trace: true, ..Setting::default() });
         assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
-        asked += outcome.lines.iter().filter(|line| line.ends_with("gets a new cluster.toml")).count();
-        if asked > 0 && seed >= by_tier(0, 60) {
+        config_updates +=
+            outcome.lines.iter().filter(|line| line.ends_with("gets a new cluster.toml")).count();
+        if config_updates > 0 && seed >= by_tier(0, 60) {
             println!("stopped at seed {seed}");
             break;
         }
     }
-    assert!(asked > 0, "no seed has come to that");
+    assert!(config_updates > 0, "no seed needed a new cluster.toml");
 }
 
 /// Power losses of single hosts and of all hosts tear log tails, with and without membership changes.
@@ -91,9 +92,9 @@ fn groups_with_torn_logs_resume_unattended() {
     let mut resumed = 0;
     for seed in 0..by_tier(12, 300) {
         let mut rng = Rng::with_seed(seed);
-        let mut weather = Weather::draw(&mut rng, None, Some(Durability::Disk));
-        (weather.power_loss_every_ns, weather.gone_every_ns, weather.restore_every_ns) = (100 * MS, 0, 0);
-        let outcome = run_in(weather, rng, seed, &Setting { trace: true, ..Setting::default() });
+        let mut faults = FaultProfile::draw(&mut rng, None, Some(Durability::Disk));
+        (faults.power_loss_every_ns, faults.host_loss_every_ns, faults.restore_every_ns) = (100 * MS, 0, 0);
+        let outcome = run_in(faults, rng, seed, &Setting { trace: true, ..Setting::default() });
         assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
         resumed += outcome.lines.iter().filter(|line| line.contains("ResumesVoting")).count();
     }
@@ -106,9 +107,9 @@ fn groups_make_progress_on_slow_links_with_short_queues() {
     for seed in 0..by_tier(8, 200) {
         let mut rng = Rng::with_seed(seed);
         let link = Some(LinkModel { latency_ns: MS, bytes_per_second: 1_000_000, queue_bytes: 1500 });
-        let weather = Weather { link, ..Weather::draw(&mut rng, None, None) };
+        let faults = FaultProfile { link, ..FaultProfile::draw(&mut rng, None, None) };
         let setting = Setting { trace: true, storm_ms: Some(1000), ..Setting::default() };
-        let outcome = run_in(weather, rng, seed, &setting);
+        let outcome = run_in(faults, rng, seed, &setting);
         assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
         dropped += outcome.lines.iter().filter(|line| line.ends_with("queue is full")).count();
     }
@@ -121,52 +122,49 @@ fn slow_state_machines_break_no_rule() {
     for seed in 0..by_tier(40, 500) {
         let mut rng = Rng::with_seed(seed);
         let job_ns_max = Some([5 * MS, 200 * MS][seed as usize % 2]);
-        let weather = Weather { job_ns_max, ..Weather::draw(&mut rng, None, None) };
-        let violation = run_in(weather, rng, seed, &Setting::default()).violation;
+        let faults = FaultProfile { job_ns_max, ..FaultProfile::draw(&mut rng, None, None) };
+        let violation = run_in(faults, rng, seed, &Setting::default()).violation;
         assert_eq!(violation.map(|violation| violation.to_string()), None, "seed {seed}");
     }
 }
 
 #[test]
-fn planted_bugs_are_noticed() {
-    for plant in Plant::ALL
+fn planted_bugs_are_detected() {
+    for bug in Plant::ALL
         .iter()
-        .filter(|plant| !plant.needs_story() && !plant.needs_unit_test() && !plant.needs_operator())
+        .filter(|bug| !bug.needs_scenario() && !bug.needs_unit_test() && !bug.needs_operator())
     {
-        let setting = Setting { plants: (*plant).into(), ..Setting::default() };
-        let recorded = RECORDED_SEEDS.iter().find(|(recorded, ..)| recorded == plant);
-        let (_, seed, first) = recorded.unwrap_or_else(|| panic!("{plant} is missing from RECORDED_SEEDS"));
-        let mut schedules = (*first..first + by_tier(PLANT_SCHEDULES, 0))
+        let setting = Setting { plants: (*bug).into(), ..Setting::default() };
+        let recorded = RECORDED_SEEDS.iter().find(|(recorded, ..)| recorded == bug);
+        let (_, seed, first) = recorded.unwrap_or_else(|| panic!("{bug} is missing from RECORDED_SEEDS"));
+        let mut schedules = (*first..first + by_tier(SCHEDULES_PER_BUG, 0))
             .map(|schedule| super::seeds::run_schedule(*seed, schedule, &setting));
         if let Some(skipped) = schedules.position(|outcome| outcome.violation.is_some()) {
-            println!("{plant}: seed {seed}, schedule {}", first + skipped as u64);
+            println!("{bug}: seed {seed}, schedule {}", first + skipped as u64);
             continue;
         }
-        let summary = run_seeds(run_seed, by_tier(*seed, 0), PLANT_SEEDS, &setting, None);
-        let outcome = summary.violation.unwrap_or_else(|| {
-            panic!("{plant} ({}) went unnoticed in {PLANT_SEEDS} seeds", plant.describe())
-        });
-        println!("{plant}: seed {}: {}", outcome.seed, outcome.violation.expect("it has one"));
+        let summary = run_seeds(run_seed, by_tier(*seed, 0), SEEDS_PER_BUG, &setting, None);
+        let outcome = summary
+            .violation
+            .unwrap_or_else(|| panic!("{bug} ({}) went unnoticed in {SEEDS_PER_BUG} seeds", bug.describe()));
+        println!("{bug}: seed {}: {}", outcome.seed, outcome.violation.expect("the seed failed"));
     }
 }
 
 #[test]
-fn the_operator_loses_no_write_and_always_repairs_the_group() {
+fn operator_loses_no_write_and_repairs_group() {
     let summary = run_seeds(operator::run_seed, 0, by_tier(300, 5000), &Setting::default(), None);
     assert_eq!(summary.violation.map(|outcome| (outcome.seed, outcome.violation)), None);
     assert!(summary.coverage.elections > summary.seeds, "the groups did not grow");
 }
 
 #[test]
-fn the_operator_exposes_its_planted_bugs() {
-    for plant in Plant::ALL.iter().filter(|plant| plant.needs_operator()) {
-        let setting = Setting { plants: (*plant).into(), ..Setting::default() };
+fn operator_exposes_planted_bugs() {
+    for bug in Plant::ALL.iter().filter(|bug| bug.needs_operator()) {
+        let setting = Setting { plants: (*bug).into(), ..Setting::default() };
         let first =
-            RECORDED_SEEDS.iter().find(|(recorded, ..)| recorded == plant).map_or(0, |(_, seed, _)| *seed);
-        let summary = run_seeds(operator::run_seed, by_tier(first, 0), PLANT_SEEDS, &setting, None);
-        println!(
-            "{plant}: seed {}",
-            summary.violation.unwrap_or_else(|| panic!("{plant} went unnoticed")).seed
-        );
+            RECORDED_SEEDS.iter().find(|(recorded, ..)| recorded == bug).map_or(0, |(_, seed, _)| *seed);
+        let summary = run_seeds(operator::run_seed, by_tier(first, 0), SEEDS_PER_BUG, &setting, None);
+        println!("{bug}: seed {}", summary.violation.unwrap_or_else(|| panic!("{bug} went unnoticed")).seed);
     }
 }

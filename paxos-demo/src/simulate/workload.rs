@@ -7,22 +7,22 @@ use super::check::ttl::{LOCK_KEY, TtlChecker, expiring_key};
 use super::expiry::{ExpiryWorkload, STATE_BYTES_MAX};
 use crate::store::{COMMAND_HEADER_BYTES, Command, KvStore, Outcome, Strings, Watched};
 use electrode_replica::client::session::{Commands, RequestError};
-use electrode_replica::simulate::weather::{MS, Weather};
-use electrode_replica::simulate::workload::{Answer, Context, Workload};
+use electrode_replica::simulate::fault_profile::{FaultProfile, MS};
+use electrode_replica::simulate::workload::{Context, Response, Workload};
 use electrode_replica::simulate::{Checked, Committed, Violation};
-use electrode_replica::{Maker, StateMachine, Verb};
+use electrode_replica::{Factory, RequestKind, StateMachine};
 
 /// How long the leader stalls at the end of an idle period.
 const STALL_NS: u64 = 40 * MS;
 
-/// Watches the number, or changes it if it is what it was when that began.
-fn encode_watching(change: &Command<'_>, turn: Option<u64>, out: &mut Vec<u8>) {
+/// Encodes a watch of the counter key or, if the client has one, `change` on the condition that the key is unchanged.
+fn encode_watching(change: &Command<'_>, watch: Option<u64>, out: &mut Vec<u8>) {
     let key = &b"n"[..];
-    let encoded = match turn {
+    let encoded = match watch {
         None => Command::Watch { keys: Strings::new(&[key]) }.encode(out),
-        Some(turn) => {
+        Some(watch) => {
             let (mut watched, mut bytes) = (Watched::default(), Vec::new());
-            watched.add(&[key], turn);
+            watched.add(&[key], watch);
             change.encode(&mut bytes).expect("a short key");
             let commands = [&bytes[..]];
             Command::IfUnchanged { watched: &watched.bytes(), commands: Strings::new(&commands) }.encode(out)
@@ -35,8 +35,8 @@ fn encode_watching(change: &Command<'_>, turn: Option<u64>, out: &mut Vec<u8>) {
 struct Client {
     /// When the request was first sent.
     sent_at: u64,
-    /// Since when it watches the number.
-    turn: Option<u64>,
+    /// The number of the client's current watch.
+    watch: Option<u64>,
 }
 
 #[derive(Default)]
@@ -50,26 +50,26 @@ pub(super) struct StoreWorkload {
 }
 
 impl StoreWorkload {
-    /// The expiry workload also changes the fault profile.
-    pub(super) fn new(seed: u64, weather: &mut Weather) -> Self {
-        let expiry = weather.expiry.then(|| ExpiryWorkload::new(seed, weather));
-        Self { expiry, value_bytes_max: weather.value_bytes_max, watches: weather.watches, ..Self::default() }
+    /// Creates the workload. For an expiry seed, this also adjusts the fault profile.
+    pub(super) fn new(seed: u64, faults: &mut FaultProfile) -> Self {
+        let expiry = faults.expiry.then(|| ExpiryWorkload::new(seed, faults));
+        Self { expiry, value_bytes_max: faults.value_bytes_max, watches: faults.watches, ..Self::default() }
     }
 }
 
 impl Workload for StoreWorkload {
-    fn machines(&self) -> Maker<Box<dyn StateMachine>> {
-        Maker::new(|| Box::new(KvStore::default()) as _)
+    fn factory(&self) -> Factory<Box<dyn StateMachine>> {
+        Factory::new(|| Box::new(KvStore::default()) as _)
     }
 
-    fn next_request(&mut self, ctx: Context<'_>, index: usize) -> Result<(Verb, Vec<u8>), Violation> {
+    fn next_request(&mut self, ctx: Context<'_>, index: usize) -> Result<(RequestKind, Vec<u8>), Violation> {
         let longest = self.value_bytes_max.min(ctx.command_bytes_max - COMMAND_HEADER_BYTES - 1);
         let client = self.clients.entry(index).or_default();
         client.sent_at = ctx.now;
         let key = [b'a' + ctx.rng.u8(0..3)];
         let mut value = vec![0; ctx.rng.usize(0..=longest)];
         value.fill_with(|| ctx.rng.u8(..));
-        // What is executed twice shows in a number.
+        // Increments expose duplicate execution.
         let command = match ctx.rng.u8(0..8) {
             0 => Command::Get { key: &key },
             1 => Command::Del { key: &key },
@@ -78,33 +78,40 @@ impl Workload for StoreWorkload {
             _ => Command::Set { key: &key, value: &value },
         };
         let mut bytes = Vec::new();
-        let expiry = self.expiry.as_mut().filter(|_| !ctx.calm);
+        let expiry = self.expiry.as_mut().filter(|_| !ctx.faults_ended);
         if let Some(command) = expiry.and_then(|workload| workload.next_command(ctx.now)) {
             bytes = command;
         } else if self.watches && matches!(command, Command::IncrBy { .. }) {
-            encode_watching(&command, client.turn.take(), &mut bytes);
+            encode_watching(&command, client.watch.take(), &mut bytes);
         } else {
             command.encode(&mut bytes).expect("a short key");
         }
         Ok((KvStore::verb(&bytes), bytes))
     }
 
-    fn answered(&mut self, mut ctx: Context<'_>, index: usize, answer: Answer) -> Result<usize, Violation> {
+    fn on_response(
+        &mut self,
+        mut ctx: Context<'_>,
+        index: usize,
+        response: Response,
+    ) -> Result<usize, Violation> {
         let client = self.clients.entry(index).or_default();
-        if let (Ok(Command::Watch { .. }), Ok(Outcome::Integer(turn))) =
-            (Command::parse(&answer.command), Outcome::parse(&answer.result))
+        if let (Ok(Command::Watch { .. }), Ok(Outcome::Integer(watch))) =
+            (Command::parse(&response.command), Outcome::parse(&response.result))
         {
-            client.turn = Some(turn as u64);
+            client.watch = Some(watch as u64);
         }
-        let Some(key) = expiring_key(&answer.command) else { return self.replay.answered(ctx.log, answer) };
-        if key == LOCK_KEY && matches!(Outcome::parse(&answer.result), Ok(Outcome::Done)) {
+        let Some(key) = expiring_key(&response.command) else {
+            return self.replay.check_response(ctx.log, response);
+        };
+        if key == LOCK_KEY && matches!(Outcome::parse(&response.result), Ok(Outcome::Done)) {
             ctx.trace(|| format!("client {index} gets the lock"));
             self.ttl.granted(client.sent_at..ctx.now)?;
         }
         Ok(0)
     }
 
-    fn failed(&mut self, ctx: Context<'_>, index: usize, error: &RequestError) -> Checked {
+    fn on_failure(&mut self, ctx: Context<'_>, index: usize, error: &RequestError) -> Checked {
         if *error != RequestError::Full {
             return Ok(());
         }
@@ -128,7 +135,7 @@ impl Workload for StoreWorkload {
     fn tick(&mut self, mut ctx: Context<'_>) -> Option<u64> {
         let workload = self.expiry.as_mut()?;
         self.ttl.observe(ctx.now, ctx.log);
-        if ctx.calm || ctx.now + MS < workload.idle.end {
+        if ctx.faults_ended || ctx.now + MS < workload.idle.end {
             return None;
         }
         workload.plan_idle_period(ctx.now);

@@ -1,4 +1,4 @@
-//! A store goes into a file and into another group.
+//! The `backup`, `restore` and `adopt` commands.
 
 mod adopt;
 mod identity;
@@ -13,28 +13,28 @@ use paxos_demo::config::Durability;
 
 const KEYS: u32 = 2000;
 
-fn run(what: &str, cluster: &Cluster, more: &[&str], file: &Path) -> Output {
+fn run(subcommand: &str, cluster: &Cluster, flags: &[&str], file: &Path) -> Output {
     let mut command = Command::new(program());
-    command.arg(what).arg("--config").arg(cluster.config_path()).args(more).arg(file);
+    command.arg(subcommand).arg("--config").arg(cluster.config_path()).args(flags).arg(file);
     command.stdin(Stdio::null()).output().unwrap()
 }
 
-fn done(output: &Output) -> String {
+fn expect_success(output: &Output) -> String {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn refused(output: &Output) -> String {
+fn expect_failure(output: &Output) -> String {
     assert_eq!(output.status.code(), Some(1), "{}", String::from_utf8_lossy(&output.stdout));
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 #[test]
-fn a_store_moves_to_a_group_of_other_members() {
+fn backup_restores_into_another_cluster() {
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("store.backup");
     let mut old = start(loopback(3));
-    assert!(refused(&run("backup", &old, &[], &file)).contains("nothing was ever written"));
+    assert!(expect_failure(&run("backup", &old, &[], &file)).contains("nothing was ever written"));
     let mut client = old.client().unwrap();
     for key in 0..KEYS {
         client.put(&key.to_le_bytes(), &key.to_be_bytes()).unwrap();
@@ -42,9 +42,9 @@ fn a_store_moves_to_a_group_of_other_members() {
     let long = vec![7; 1 << 20];
     client.put(b"long", &long).unwrap();
 
-    // While others write: what was there before is in it.
+    // A backup taken during writes contains all earlier keys.
     let stop = AtomicBool::new(false);
-    let made = std::thread::scope(|scope| {
+    let output = std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut client = old.client().unwrap();
             while !stop.load(Ordering::Relaxed) {
@@ -54,48 +54,51 @@ fn a_store_moves_to_a_group_of_other_members() {
         let _stop = StopOnDrop(&stop);
         run("backup", &old, &[], &file)
     });
-    let made = done(&made);
-    assert!(made.contains("the store after op") && !made.contains("replacing"), "{made}");
-    assert!(done(&run("backup", &old, &[], &file)).contains("replacing the existing file"));
-    assert!(refused(&run("backup", &old, &[], temp.path())).contains("specify a file name"));
-    assert!(refused(&run("backup", &old, &["--from", "7"], &file)).contains("lists replicas 0 to 2"));
-    let none = refused(&run("restore", &old, &[], &old.config_path()));
+    let output = expect_success(&output);
+    assert!(output.contains("the store after op") && !output.contains("replacing"), "{output}");
+    assert!(expect_success(&run("backup", &old, &[], &file)).contains("replacing the existing file"));
+    assert!(expect_failure(&run("backup", &old, &[], temp.path())).contains("specify a file name"));
+    assert!(expect_failure(&run("backup", &old, &["--from", "7"], &file)).contains("lists replicas 0 to 2"));
+    let error = expect_failure(&run("restore", &old, &[], &old.config_path()));
     assert!(
-        none.contains("cannot be restored: not a snapshot. Use a file created by `paxos-demo backup`"),
-        "{none}"
+        error.contains("cannot be restored: not a snapshot. Use a file created by `paxos-demo backup`"),
+        "{error}"
     );
     assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 1, "nothing unfinished is left");
 
     let mut spec = loopback(5);
     spec.durability = Durability::Disk;
     let new = start(spec);
-    assert!(done(&run("restore", &new, &[], &file)).contains("keys were written"));
+    assert!(expect_success(&run("restore", &new, &[], &file)).contains("keys were written"));
     let mut client = new.client().unwrap();
     for key in 0..KEYS {
         assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&key.to_be_bytes()[..]), "{key}");
     }
     assert_eq!(client.get(b"long").unwrap().as_deref(), Some(&long[..]));
-    assert!(refused(&run("restore", &new, &[], &file)).contains("--merge"));
-    done(&run("restore", &new, &["--merge"], &file));
+    assert!(expect_failure(&run("restore", &new, &[], &file)).contains("--merge"));
+    expect_success(&run("restore", &new, &["--merge"], &file));
 
     // Two of three are lost for good.
     (0..2).for_each(|id| old.kill(id).unwrap());
     let last = temp.path().join("last.backup");
-    assert!(refused(&run("backup", &old, &[], &last)).contains("--from N"));
-    assert!(refused(&run("backup", &old, &["--from", "1"], &last)).contains("replica 1 does not respond"));
+    assert!(expect_failure(&run("backup", &old, &[], &last)).contains("--from N"));
+    assert!(
+        expect_failure(&run("backup", &old, &["--from", "1"], &last)).contains("replica 1 does not respond")
+    );
     assert!(!last.exists());
-    assert!(done(&run("backup", &old, &["--from", "2"], &last)).contains("from replica 2"));
-    done(&run("restore", &new, &["--merge"], &last));
+    assert!(expect_success(&run("backup", &old, &["--from", "2"], &last)).contains("from replica 2"));
+    expect_success(&run("restore", &new, &["--merge"], &last));
 
     let mut bytes = std::fs::read(&last).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     std::fs::write(&last, bytes).unwrap();
-    assert!(refused(&run("restore", &new, &["--merge"], &last)).contains("checksum does not match"));
+    assert!(expect_failure(&run("restore", &new, &["--merge"], &last)).contains("checksum does not match"));
 }
 
-/// Two of three disks are lost, and the third replica was started again: it cannot know which ops count, and all are on its disk.
+/// Two of three disks are lost and the third replica has restarted. It cannot learn its commit number, so the
+/// backup must read its directory.
 #[test]
-fn what_one_disk_holds_is_rescued() {
+fn backup_reads_a_stopped_replicas_directory() {
     let temp = tempfile::tempdir().unwrap();
     let [data, file] = ["data", "rescued.backup"].map(|name| temp.path().join(name));
     let mut spec = loopback(3);
@@ -108,22 +111,24 @@ fn what_one_disk_holds_is_rescued() {
     }
     (0..3).for_each(|id| old.kill(id).unwrap());
     old.restart(2).unwrap();
-    let last = ["--from", "2"];
-    wait_for("it to answer", || {
-        let said = refused(&run("backup", &old, &last, &file));
-        said.contains("--data-dir DIR").then_some(())
+    let from_survivor = ["--from", "2"];
+    wait_for("the survivor to respond", || {
+        let error = expect_failure(&run("backup", &old, &from_survivor, &file));
+        error.contains("--data-dir DIR").then_some(())
     });
-    let nowhere = data.join("replica-3");
-    let from_nowhere = ["--from", "2", "--data-dir", nowhere.to_str().unwrap()];
-    assert!(refused(&run("backup", &old, &from_nowhere, &file)).contains("is not a data directory"));
-    assert!(!nowhere.exists());
+    let missing_dir = data.join("replica-3");
+    let from_missing_dir = ["--from", "2", "--data-dir", missing_dir.to_str().unwrap()];
+    assert!(
+        expect_failure(&run("backup", &old, &from_missing_dir, &file)).contains("is not a data directory")
+    );
+    assert!(!missing_dir.exists());
     let dir = data.join("replica-2");
     let from_disk = ["--from", "2", "--data-dir", dir.to_str().unwrap()];
-    assert!(refused(&run("backup", &old, &from_disk, &file)).contains("in use by another process"));
+    assert!(expect_failure(&run("backup", &old, &from_disk, &file)).contains("in use by another process"));
     old.kill(2).unwrap();
-    assert!(done(&run("backup", &old, &from_disk, &file)).contains("from replica 2"));
+    assert!(expect_success(&run("backup", &old, &from_disk, &file)).contains("from replica 2"));
 
-    // Of a log that is damaged half-way, the first half.
+    // A log that is corrupted in the middle yields its first half.
     let damaged = temp.path().join("damaged");
     std::fs::create_dir(&damaged).unwrap();
     for entry in
@@ -138,13 +143,13 @@ fn what_one_disk_holds_is_rescued() {
     }
     let half = temp.path().join("half.backup");
     let output = run("backup", &old, &["--from", "2", "--data-dir", damaged.to_str().unwrap()], &half);
-    assert!(done(&output).contains("from replica 2"));
+    assert!(expect_success(&output).contains("from replica 2"));
     assert!(String::from_utf8_lossy(&output.stderr).contains("the log is readable only up to op"));
     let [all, half] = [&file, &half].map(|file| std::fs::metadata(file).unwrap().len());
     assert!(half > all / 4 && half < all, "{half} of {all} bytes");
 
     let new = start(loopback(3));
-    done(&run("restore", &new, &[], &file));
+    expect_success(&run("restore", &new, &[], &file));
     let mut client = new.client().unwrap();
     for key in 0..KEYS {
         assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&key.to_be_bytes()[..]), "{key}");
@@ -152,47 +157,48 @@ fn what_one_disk_holds_is_rescued() {
 }
 
 #[test]
-fn a_survivor_is_adopted_by_a_new_group() {
+fn new_cluster_adopts_survivor() {
     let temp = tempfile::tempdir().unwrap();
     let [into, file] = ["new.toml", "last.backup"].map(|name| temp.path().join(name));
     let mut old = start(loopback(3));
     old.client().unwrap().put(b"key", b"value").unwrap();
     wait_for("replica 2 to apply it", || {
-        old.statuses(crate::common::PATIENCE).unwrap().remove(2).filter(|status| status.replica.keys == 1)
+        old.statuses(crate::common::TIMEOUT).unwrap().remove(2).filter(|status| status.replica.keys == 1)
     });
-    let (flags, own) = (["--from", "2", "--into", into.to_str().unwrap()], old.config_path());
-    assert!(refused(&run("adopt", &old, &flags, &file)).contains("the group is still available"));
+    let (flags, old_config) = (["--from", "2", "--into", into.to_str().unwrap()], old.config_path());
+    assert!(expect_failure(&run("adopt", &old, &flags, &file)).contains("the group is still available"));
     (0..2).for_each(|id| old.kill(id).unwrap());
     assert!(
-        refused(&run("adopt", &old, &["--from", "2", "--into", own.to_str().unwrap()], &file))
+        expect_failure(&run("adopt", &old, &["--from", "2", "--into", old_config.to_str().unwrap()], &file))
             .contains("same `group`")
     );
 
     let spawn = |command: &mut Command| {
         KillOnDrop(command.current_dir(&temp).stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
     };
-    let mut adopts =
-        spawn(Command::new(program()).args(["adopt", "--config"]).arg(own).args(flags).arg(&file));
+    let mut adopt =
+        spawn(Command::new(program()).args(["adopt", "--config"]).arg(old_config).args(flags).arg(&file));
     wait_for("the survivor's state", || (file.exists() && into.exists()).then_some(()));
-    assert!(refused(&run("adopt", &old, &flags, &file)).contains("already exists"));
+    assert!(expect_failure(&run("adopt", &old, &flags, &file)).contains("already exists"));
     old.kill(2).unwrap();
     let _new = [0, 1, 2].map(|id| {
         let line = format!("replica --config new.toml --id {id} --data-dir {id} --bootstrap --backend udp");
         spawn(Command::new(program()).args(line.split(' ')))
     });
-    assert!(wait_for("its end", || adopts.0.try_wait().unwrap()).success());
+    assert!(wait_for("adopt to exit", || adopt.0.try_wait().unwrap()).success());
     assert_eq!(
-        done(&crate::common::run(&["client", "--config", into.to_str().unwrap(), "get", "key"])).trim(),
+        expect_success(&crate::common::run(&["client", "--config", into.to_str().unwrap(), "get", "key"]))
+            .trim(),
         "value"
     );
     assert!(
         old.statuses(std::time::Duration::from_millis(200)).unwrap().iter().all(Option::is_none),
-        "old clients are not heard"
+        "the new group ignores clients of the old one"
     );
 }
 
 #[test]
-fn two_backups_do_not_write_the_same_file() {
+fn concurrent_backup_to_same_file_is_rejected() {
     let temp = tempfile::tempdir().unwrap();
     let [file, part] = ["store.backup", "store.backup.part"].map(|name| temp.path().join(name));
     let cluster = start(loopback(1));
@@ -200,8 +206,8 @@ fn two_backups_do_not_write_the_same_file() {
     std::fs::write(&part, "in progress").unwrap();
     let other = std::fs::File::open(&part).unwrap();
     rustix::fs::flock(&other, rustix::fs::FlockOperation::LockExclusive).unwrap();
-    assert!(refused(&run("backup", &cluster, &[], &file)).contains("another backup"));
+    assert!(expect_failure(&run("backup", &cluster, &[], &file)).contains("another backup"));
     assert_eq!(std::fs::read(&part).unwrap(), b"in progress");
     rustix::fs::flock(&other, rustix::fs::FlockOperation::Unlock).unwrap();
-    done(&run("backup", &cluster, &[], &file));
+    expect_success(&run("backup", &cluster, &[], &file));
 }

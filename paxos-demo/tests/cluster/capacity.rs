@@ -1,9 +1,9 @@
-//! Clients that store more than a member can hold are told so; nobody dies of it.
+//! The state size limit: a full cluster rejects growing writes and keeps serving.
 
 use std::net::UdpSocket;
 use std::time::Instant;
 
-use crate::common::{PATIENCE, Redis, free_ports, loopback, request, start, wait_for};
+use crate::common::{Redis, TIMEOUT, free_ports, loopback, request, start, wait_for};
 use paxos_demo::client::open_socket;
 use paxos_demo::cluster::Cluster;
 use paxos_demo::message::{Packet, ReplyStatus};
@@ -15,19 +15,19 @@ use paxos_demo::stop::Stop;
 const MAX: u64 = 8 << 20;
 const FULL: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
 
-/// What all replicas say of themselves, once they have applied the same.
+/// Waits until all replicas have applied the same ops, and returns their statuses.
 fn settled(cluster: &mut Cluster) -> Vec<Status> {
     wait_for("replicas that have applied the same", || {
         cluster.check_alive().unwrap();
-        let statuses = cluster.statuses(PATIENCE).unwrap();
+        let statuses = cluster.statuses(TIMEOUT).unwrap();
         let statuses: Vec<Status> = statuses.into_iter().flatten().map(|status| status.replica).collect();
-        let alike = statuses.iter().all(|status| status.applied == statuses[0].applied);
-        (statuses.len() == 3 && alike).then_some(statuses)
+        let converged = statuses.iter().all(|status| status.applied == statuses[0].applied);
+        (statuses.len() == 3 && converged).then_some(statuses)
     })
 }
 
-/// Sends a datagram to a member until it is answered.
-fn ask(socket: &UdpSocket, group: &Group, member: usize, datagram: &[u8]) -> ReplyStatus {
+/// Resends a datagram to a member until it replies.
+fn send_until_reply(socket: &UdpSocket, group: &Group, member: usize, datagram: &[u8]) -> ReplyStatus {
     socket.set_read_timeout(Some(group.retry())).unwrap();
     let mut buffer = [0; 2048];
     wait_for("an answer", || {
@@ -41,38 +41,38 @@ fn ask(socket: &UdpSocket, group: &Group, member: usize, datagram: &[u8]) -> Rep
 }
 
 #[test]
-fn a_full_group_refuses_what_grows_and_goes_on() {
+fn full_cluster_rejects_growing_writes() {
     let mut spec = loopback(3);
     spec.resp_port = Some(free_ports(3));
     let mut cluster = start(spec);
 
-    // One follower holds less than the others. It tells the leader, as soon as something is written.
+    // One follower gets a lower limit, which it reports to the leader after the next write.
     let path = cluster.config_path();
     let shared = std::fs::read_to_string(&path).unwrap();
     std::fs::write(&path, format!("state_bytes_max = {MAX}\n{shared}")).unwrap();
     cluster.kill(2).unwrap();
     cluster.restart(2).unwrap();
-    cluster.await_ready(PATIENCE, &Stop::default()).unwrap();
+    cluster.await_ready(TIMEOUT, &Stop::default()).unwrap();
     let mut redis = Redis::connect(cluster.resp_address(1).unwrap());
-    let leader = wait_for("the leader to hear of it", || {
+    let leader = wait_for("the leader to learn the limit", || {
         assert_eq!(redis.call(&["SET", "probe", "x"]), "+OK");
-        let statuses = cluster.statuses(PATIENCE).unwrap();
+        let statuses = cluster.statuses(TIMEOUT).unwrap();
         statuses.iter().flatten().position(|status| {
             let Status { id, leader, state_bytes_max, .. } = status.replica;
             id == leader && state_bytes_max == Some(MAX)
         })
     });
 
-    // A write by hand, to be sent again later.
+    // Build one write manually, so that it can be retransmitted later.
     let (group, mut session) = (cluster.group(), Session::new(leader));
     let socket = open_socket(&group).unwrap();
     let mut command = Vec::new();
     Command::IncrBy { key: b"counter", delta: 1 }.encode(&mut command).unwrap();
     session.begin(&group, &command, Instant::now());
     let early = session.packets().next().unwrap().to_vec();
-    assert_eq!(ask(&socket, &group, leader, &early), ReplyStatus::Ok);
+    assert_eq!(send_until_reply(&socket, &group, leader, &early), ReplyStatus::Ok);
 
-    // Long values, and then short ones until not even those find room.
+    // Fill the store with long values, and the remainder with short ones.
     let fill = |redis: &mut Redis, name: &str, bytes: usize| {
         let value = "v".repeat(bytes);
         let full = (0..2 * MAX as usize / bytes).find(|key| {
@@ -84,7 +84,7 @@ fn a_full_group_refuses_what_grows_and_goes_on() {
                 }
             }
         });
-        full.expect("it is never full")
+        full.expect("the store fills up")
     };
     let long = fill(&mut redis, "long", 200_000);
     assert!((30..=41).contains(&long), "{long}");
@@ -97,19 +97,19 @@ fn a_full_group_refuses_what_grows_and_goes_on() {
         full[leader]
     );
 
-    // What was applied is told again, and not done again.
-    assert_eq!(ask(&socket, &group, leader, &early), ReplyStatus::Ok);
+    // A retransmitted write gets its cached result and is not applied again.
+    assert_eq!(send_until_reply(&socket, &group, leader, &early), ReplyStatus::Ok);
     assert_eq!(redis.call(&["GET", "counter"]), "1");
     let error = cluster.client().unwrap().put(b"another", &[0; 2000]).unwrap_err().to_string();
     assert!(error.contains("raise state_bytes_max"), "{error}");
     let info = redis.call(&["INFO"]);
     assert!(info.contains("used_memory:8") && info.contains("maxmemory:"), "{info}");
 
-    // What deletes is let in, also among others that were sent ahead with it.
+    // Deletions are admitted, even in a pipeline with rejected writes.
     let value = [b'v'; 300];
-    let ahead = [&[&b"SET"[..], b"early", &value][..], &[b"DEL", b"long0"], &[b"SET", b"late", &value]];
-    redis.send(&ahead.map(request).concat());
-    assert_eq!(ahead.map(|_| redis.reply()), [FULL, ":1", "+OK"]);
+    let pipeline = [&[&b"SET"[..], b"early", &value][..], &[b"DEL", b"long0"], &[b"SET", b"late", &value]];
+    redis.send(&pipeline.map(request).concat());
+    assert_eq!(pipeline.map(|_| redis.reply()), [FULL, ":1", "+OK"]);
     assert_eq!(redis.call(&["DEL", "long1"]), ":1");
     assert_eq!(redis.call(&["SET", "long0", &"w".repeat(200_000)]), "+OK");
     let after = settled(&mut cluster);

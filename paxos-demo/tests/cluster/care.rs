@@ -1,11 +1,11 @@
-//! What an operator does to a group with the best intentions.
+//! Operator mistakes and accidents: stale or wiped directories, full disks and broken output streams.
 
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::common::{PATIENCE, loopback, program, signal, start, wait_for};
+use crate::common::{TIMEOUT, loopback, program, signal, start, wait_for};
 use paxos_demo::client::Client;
 use paxos_demo::cluster::Cluster;
 use paxos_demo::config::{ClusterConfig, Durability};
@@ -35,9 +35,9 @@ fn on_disk(data: &Path) -> Cluster {
     start(spec)
 }
 
-/// The second one would leave the first a cluster.toml that its replicas cannot start with, and that no client can use.
+/// The second start would overwrite the running cluster's cluster.toml.
 #[test]
-fn a_group_that_is_up_is_not_started_twice() {
+fn running_cluster_is_not_started_twice() {
     let temp = tempfile::tempdir().unwrap();
     let spec = |durability| {
         let mut spec = loopback(1);
@@ -52,9 +52,9 @@ fn a_group_that_is_up_is_not_started_twice() {
     assert_eq!(std::fs::read(first.config_path()).unwrap(), config);
 }
 
-/// A copy of a member's directory is put back, and the one that has all it forgot is away.
+/// A member's directory is rolled back while the only other member with the later writes is down.
 #[test]
-fn an_older_copy_of_a_directory_loses_nothing() {
+fn rolled_back_directory_loses_no_writes() {
     let temp = tempfile::tempdir().unwrap();
     let [data, backup] = ["data", "backup"].map(|name| temp.path().join(name));
     let mut cluster = on_disk(&data);
@@ -64,7 +64,7 @@ fn an_older_copy_of_a_directory_loses_nothing() {
     cluster.leave(2);
     copy(&second, &backup);
     cluster.restart(2).unwrap();
-    cluster.await_ready(PATIENCE, &Stop::default()).unwrap();
+    cluster.await_ready(TIMEOUT, &Stop::default()).unwrap();
     cluster.leave(1);
     let mut client = cluster.client().unwrap();
     for key in 0..KEYS {
@@ -77,46 +77,45 @@ fn an_older_copy_of_a_directory_loses_nothing() {
     cluster.restart(1).unwrap();
     cluster.restart(2).unwrap();
 
-    // Neither of them has what was written. One request waits for longer than it would take the two to elect a leader.
-    let alone = cluster.client().unwrap().get(&0u32.to_le_bytes());
-    assert!(alone.is_err(), "two that have forgotten it answer {alone:?}");
+    // Neither has the writes. The request's timeout is longer than an election.
+    let result = cluster.client().unwrap().get(&0u32.to_le_bytes());
+    assert!(result.is_err(), "replicas without the writes returned {result:?}");
     cluster.restart(0).unwrap();
-    cluster.await_ready(PATIENCE, &Stop::default()).unwrap();
+    cluster.await_ready(TIMEOUT, &Stop::default()).unwrap();
     for key in 0..KEYS {
         assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&b"written"[..]), "{key}");
     }
     assert_eq!(client.get(b"before").unwrap().as_deref(), Some(&b"the copy"[..]));
 }
 
-/// A replica that is started by hand. It ends with the test.
-struct ByHand(Child);
+/// A replica started outside `Cluster`, and killed on drop.
+struct ManualReplica(Child);
 
-impl ByHand {
-    fn start(data: &Path, id: usize, more: &[&str]) -> Self {
-        let said = File::create(data.join(format!("said-{id}"))).unwrap();
+impl ManualReplica {
+    fn start(data: &Path, id: usize, flags: &[&str]) -> Self {
+        let log = File::create(data.join(format!("said-{id}"))).unwrap();
         let mut command = Command::new(program());
-        command.args(["replica", "--backend", "udp", "--id", &id.to_string()]).args(more);
+        command.args(["replica", "--backend", "udp", "--id", &id.to_string()]).args(flags);
         command.arg("--config").arg(data.join("cluster.toml"));
         command.arg("--data-dir").arg(data.join(format!("replica-{id}")));
-        Self(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(said).spawn().unwrap())
+        Self(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap())
     }
 
-    fn has_ended(&mut self) -> bool {
+    fn has_exited(&mut self) -> bool {
         self.0.try_wait().unwrap().is_some()
     }
 }
 
-impl Drop for ByHand {
+impl Drop for ManualReplica {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Two of three directories are lost, and their replicas started like new ones while the third is off: it alone knows what the
-/// group promised.
+/// Two replicas lose their directories and start with `--bootstrap` while the third, which has the data, is down.
 #[test]
-fn two_that_were_wiped_begin_no_empty_group() {
+fn wiped_majority_does_not_bootstrap() {
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path();
     let cluster = on_disk(data);
@@ -126,70 +125,70 @@ fn two_that_were_wiped_begin_no_empty_group() {
     let mut wiped = [0, 1].map(|id| {
         std::fs::remove_dir_all(data.join(format!("replica-{id}"))).unwrap();
         std::fs::create_dir(data.join(format!("replica-{id}"))).unwrap();
-        ByHand::start(data, id, &["--bootstrap"])
+        ManualReplica::start(data, id, &["--bootstrap"])
     });
     wait_for("the reason", || {
-        let said = std::fs::read_to_string(data.join("said-0")).unwrap();
-        said.contains("a new group needs all its voters to start").then_some(())
+        let log = std::fs::read_to_string(data.join("said-0")).unwrap();
+        log.contains("a new group needs all its voters to start").then_some(())
     });
-    let answer = Client::open(group.clone()).unwrap().get(b"k");
-    assert!(answer.is_err(), "two that lost their memory answer {answer:?}");
+    let result = Client::open(group.clone()).unwrap().get(b"k");
+    assert!(result.is_err(), "wiped replicas returned {result:?}");
 
-    // One of them is started again, as a supervisor would: that there is a state file makes no group.
-    wiped[1] = ByHand::start(data, 1, &[]);
-    let answer = Client::open(group.clone()).unwrap().get(b"k");
-    assert!(answer.is_err(), "two that lost their memory answer {answer:?}");
+    // A supervisor restarts one of them. Its new state file must not count as a completed bootstrap.
+    wiped[1] = ManualReplica::start(data, 1, &[]);
+    let result = Client::open(group.clone()).unwrap().get(b"k");
+    assert!(result.is_err(), "wiped replicas returned {result:?}");
 
-    // The third one knows better.
-    let mut third = ByHand::start(data, 2, &[]);
-    wait_for("the end of the others", || wiped.iter_mut().all(ByHand::has_ended).then_some(()));
-    assert!(!third.has_ended());
+    // The third replica's history makes the others stop.
+    let mut third = ManualReplica::start(data, 2, &[]);
+    wait_for("the wiped replicas to exit", || wiped.iter_mut().all(ManualReplica::has_exited).then_some(()));
+    assert!(!third.has_exited());
 }
 
-/// Two found the group again without the third, which comes back with what it had.
+/// Two replicas bootstrap a new cluster, and the third returns with its directory from the old one.
 #[test]
-fn a_directory_of_an_earlier_founding_ends_no_group() {
+fn directory_of_previous_cluster_is_rejected() {
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path();
     let cluster = on_disk(data);
     let group = cluster.group();
     cluster.client().unwrap().put(b"k", b"old").unwrap();
-    // By its first op they know the founding.
+    // Replicas learn the cluster ID with the first op.
     wait_for("all to have applied it", || {
-        let statuses = cluster.statuses(PATIENCE).unwrap();
+        let statuses = cluster.statuses(TIMEOUT).unwrap();
         statuses.iter().flatten().all(|status| status.replica.applied.0 > 0).then_some(())
     });
     drop(cluster);
-    let empty = |id: usize| {
+    let wipe = |id: usize| {
         std::fs::remove_dir_all(data.join(format!("replica-{id}"))).unwrap();
         std::fs::create_dir(data.join(format!("replica-{id}"))).unwrap();
     };
-    let mut founders = [0, 1].map(|id| {
-        empty(id);
-        ByHand::start(data, id, &["--bootstrap", "--without-missing"])
+    let mut members = [0, 1].map(|id| {
+        wipe(id);
+        ManualReplica::start(data, id, &["--bootstrap", "--without-missing"])
     });
     let mut client = Client::open(group).unwrap();
     wait_for("the new group", || client.put(b"k", b"new").ok());
 
-    let mut third = ByHand::start(data, 2, &[]);
-    wait_for("the end of the third", || third.has_ended().then_some(()));
-    let said = std::fs::read_to_string(data.join("said-2")).unwrap();
-    assert!(said.contains("has a different cluster ID"), "{said}");
+    let mut third = ManualReplica::start(data, 2, &[]);
+    wait_for("the third replica to exit", || third.has_exited().then_some(()));
+    let log = std::fs::read_to_string(data.join("said-2")).unwrap();
+    assert!(log.contains("has a different cluster ID"), "{log}");
     assert_eq!(client.get(b"k").unwrap().as_deref(), Some(&b"new"[..]));
 
-    // It does what it was told, and is needed at once.
-    empty(2);
-    let mut third = ByHand::start(data, 2, &["--bootstrap"]);
-    founders[0].0.kill().unwrap();
+    // After a wipe, as the error advises, the third replica joins and can vote at once.
+    wipe(2);
+    let mut third = ManualReplica::start(data, 2, &["--bootstrap"]);
+    members[0].0.kill().unwrap();
     wait_for("an answer", || {
         client.get(b"k").ok().map(|value| assert_eq!(value.as_deref(), Some(&b"new"[..])))
     });
-    assert!(!third.has_ended() && !founders[1].has_ended());
+    assert!(!third.has_exited() && !members[1].has_exited());
 }
 
-/// The disk of one is lost, and so is whatever it promised. Its replacement has no vote before it has all that the others have.
+/// A lost disk also loses the replica's promises, so its replacement must not vote until it has recovered.
 #[test]
-fn a_lost_directory_is_replaced() {
+fn lost_directory_is_replaced() {
     for durability in [Durability::Memory, Durability::Disk] {
         let temp = tempfile::tempdir().unwrap();
         let data = temp.path();
@@ -207,37 +206,37 @@ fn a_lost_directory_is_replaced() {
         cluster.kill(2).unwrap();
         std::fs::remove_dir_all(data.join("replica-2")).unwrap();
         std::fs::create_dir(data.join("replica-2")).unwrap();
-        let mut refused = ByHand::start(data, 2, &[]);
-        wait_for("its end", || refused.has_ended().then_some(()));
-        let said = std::fs::read_to_string(data.join("said-2")).unwrap();
-        assert!(said.contains("start it once as a replacement") && said.contains("--replace"), "{said}");
+        let mut refused = ManualReplica::start(data, 2, &[]);
+        wait_for("the replica to exit", || refused.has_exited().then_some(()));
+        let log = std::fs::read_to_string(data.join("said-2")).unwrap();
+        assert!(log.contains("start it once as a replacement") && log.contains("--replace"), "{log}");
 
         if is_durable {
             cluster.kill(0).unwrap();
             cluster.restart(1).unwrap();
         }
-        let mut replacement = ByHand::start(data, 2, &["--replace"]);
+        let mut replacement = ManualReplica::start(data, 2, &["--replace"]);
         if is_durable {
-            let alone = cluster.client().unwrap().get(&0u32.to_le_bytes());
-            assert!(alone.is_err(), "two that have none of it answer {alone:?}");
+            let result = cluster.client().unwrap().get(&0u32.to_le_bytes());
+            assert!(result.is_err(), "replicas without the writes returned {result:?}");
             cluster.restart(0).unwrap();
         }
-        cluster.await_ready(PATIENCE, &Stop::default()).unwrap();
-        assert!(!replacement.has_ended());
-        // Now it counts like any other, also in its next life.
+        cluster.await_ready(TIMEOUT, &Stop::default()).unwrap();
+        assert!(!replacement.has_exited());
+        // The replacement now votes, also after a restart.
         cluster.kill(0).unwrap();
         let value = |key: u32| client.get(&key.to_le_bytes()).ok().flatten();
         assert!((0..KEYS).map(value).all(|value| value.as_deref() == Some(&b"written"[..])));
         cluster.restart(0).unwrap();
-        cluster.await_ready(PATIENCE, &Stop::default()).unwrap();
+        cluster.await_ready(TIMEOUT, &Stop::default()).unwrap();
         drop(replacement);
-        let mut replacement = ByHand::start(data, 2, &[]);
-        cluster.await_ready(PATIENCE, &Stop::default()).unwrap();
-        assert!(!replacement.has_ended());
+        let mut replacement = ManualReplica::start(data, 2, &[]);
+        cluster.await_ready(TIMEOUT, &Stop::default()).unwrap();
+        assert!(!replacement.has_exited());
     }
 }
 
-/// What [`a_full_disk_costs_a_group_in_memory_nothing`] does where the directory of replica 2 is a file system of its own.
+/// Runs in a child process in which replica 2's directory is a small tmpfs.
 #[test]
 #[ignore = "the child of a_full_disk_costs_a_group_in_memory_nothing"]
 fn child_fills_the_disk_of_one() {
@@ -253,32 +252,32 @@ fn child_fills_the_disk_of_one() {
     cluster.client().unwrap().put(b"k", b"v").unwrap();
     let value = |cluster: &Cluster| cluster.client().unwrap().get(b"k");
 
-    // The next view must be on disk before it begins. There is room for that.
+    // A new view must be persisted first. The ballast file makes room for that.
     fill();
     cluster.kill(0).unwrap();
     assert_eq!(value(&cluster).unwrap().as_deref(), Some(&b"v"[..]));
     cluster.restart(0).unwrap();
-    cluster.await_ready(PATIENCE, &Stop::default()).unwrap();
+    cluster.await_ready(TIMEOUT, &Stop::default()).unwrap();
 
-    // Now there is none, and the others cannot go on without it.
+    // Without the ballast file, replica 2 cannot persist the next view, and the quorum needs it.
     std::fs::remove_file(full.join("spare")).unwrap();
     fill();
     cluster.kill(1).unwrap();
     wait_for("the reason", || cluster.log_tail(2).unwrap().contains("is the disk full?").then_some(()));
     assert!(value(&cluster).is_err());
-    assert!(!cluster.has_ended(2), "it holds what the group needs");
+    assert!(!cluster.has_ended(2), "the replica keeps its in-memory state");
     std::fs::remove_file(full.join("others")).unwrap();
     wait_for("an answer", || value(&cluster).ok().map(|value| assert_eq!(value.as_deref(), Some(&b"v"[..]))));
 }
 
 #[test]
-fn a_full_disk_costs_a_group_in_memory_nothing() {
-    if !crate::common::privileged("a_full_disk_costs_a_group_in_memory_nothing") {
+fn memory_cluster_survives_full_disk() {
+    if !crate::common::privileged("memory_cluster_survives_full_disk") {
         return;
     }
     let data = tempfile::tempdir().unwrap();
     std::fs::create_dir(data.path().join("replica-2")).unwrap();
-    // In a mount namespace that ends with the child.
+    // The mount namespace ends with the child.
     let output = Command::new("unshare")
         .args(["--mount", "--propagation", "private", "sh", "-c"])
         .arg("mount -t tmpfs -o size=1m none \"$0\" && exec \"$@\"")
@@ -289,16 +288,16 @@ fn a_full_disk_costs_a_group_in_memory_nothing() {
         .stdin(Stdio::null())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
+    let log = String::from_utf8_lossy(&output.stdout);
     assert!(
-        output.status.success() && said.contains("1 passed"),
-        "{said}{}",
+        output.status.success() && log.contains("1 passed"),
+        "{log}{}",
         String::from_utf8_lossy(&output.stderr)
     );
 }
 
-/// The configuration of a group of one, and its replica, to be started.
-fn alone(temp: &Path) -> (PathBuf, Command) {
+/// Writes the configuration of a one-member cluster, and returns its path and the replica's command.
+fn single_replica(temp: &Path) -> (PathBuf, Command) {
     let port = crate::common::free_ports(1);
     let config = format!("group = 9\n[[replicas]]\nindex = 0\naddress = \"127.0.0.1:{port}\"\n");
     let file = temp.join("cluster.toml");
@@ -308,57 +307,58 @@ fn alone(temp: &Path) -> (PathBuf, Command) {
     (file, command)
 }
 
-/// `replica | logger`, and the logger dies.
+/// The logger in `replica | logger` exits.
 #[test]
-fn a_replica_outlives_the_readers_of_its_output() {
+fn replica_survives_closed_output_pipe() {
     let temp = tempfile::tempdir().unwrap();
-    let (file, mut command) = alone(temp.path());
-    let mut replica = ByHand(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+    let (file, mut command) = single_replica(temp.path());
+    let mut replica = ManualReplica(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
     drop((replica.0.stdout.take(), replica.0.stderr.take()));
     let group = Group::new(&ClusterConfig::load(&file).unwrap());
     Client::open(group).unwrap().put(b"k", b"v").unwrap();
-    assert!(!replica.has_ended());
+    assert!(!replica.has_exited());
 }
 
-/// A pager that waits, a terminal that is held, a logger that hangs: the pipe is full, and lines are lost and counted.
+/// If the reader of the log stalls, lines are dropped and counted.
 #[test]
-fn a_replica_waits_for_no_reader_of_its_output() {
+fn replica_does_not_block_on_full_output_pipe() {
     use std::io::{BufRead, Read};
     const PIPE_BYTES: usize = 1 << 16;
     let temp = tempfile::tempdir().unwrap();
-    let (file, mut command) = alone(temp.path());
+    let (file, mut command) = single_replica(temp.path());
     let (mut reader, mut writer) = std::io::pipe().unwrap();
     writer.write_all(&vec![b'.'; PIPE_BYTES]).unwrap();
-    let mut replica = ByHand(command.stdout(writer.try_clone().unwrap()).stderr(writer).spawn().unwrap());
+    let mut replica =
+        ManualReplica(command.stdout(writer.try_clone().unwrap()).stderr(writer).spawn().unwrap());
     drop(command);
     let group = Group::new(&ClusterConfig::load(&file).unwrap());
     Client::open(group).unwrap().put(b"k", b"v").unwrap();
-    // Somebody reads again, and hears of what is lost with the next line.
+    // Once the pipe has drained, the next line reports the drops.
     reader.read_exact(&mut vec![0; PIPE_BYTES]).unwrap();
     signal(replica.0.id(), libc::SIGHUP);
     let mut line = String::new();
     std::io::BufReader::new(reader).read_line(&mut line).unwrap();
     assert!(line.contains("log lines were dropped"), "{line}");
-    assert!(!replica.has_ended());
+    assert!(!replica.has_exited());
 }
 
-/// `replica > file` goes on where the disk is full; `client > file` says that it could not.
+/// A replica ignores write errors on its output, whereas a client exits with an error.
 #[test]
-fn output_into_a_full_disk_ends_no_replica() {
+fn output_errors_fail_client_but_not_replica() {
     let temp = tempfile::tempdir().unwrap();
-    let (file, mut command) = alone(temp.path());
+    let (file, mut command) = single_replica(temp.path());
     let full = || File::options().write(true).open("/dev/full").unwrap();
-    let mut replica = ByHand(command.stdout(full()).stderr(full()).spawn().unwrap());
+    let mut replica = ManualReplica(command.stdout(full()).stderr(full()).spawn().unwrap());
     let mut client = Client::open(Group::new(&ClusterConfig::load(&file).unwrap())).unwrap();
     client.put(b"k", b"v").unwrap();
     for request in ["get k", "get missing", "put k w", "delete k", "status", "status --json"] {
         let mut client = Command::new(program());
         client.arg("client").args(request.split(' ')).arg("--config").arg(&file).stdin(Stdio::null());
         let output = client.stdout(full()).output().unwrap();
-        let said = crate::common::stderr(&output);
-        assert_eq!(output.status.code(), Some(1), "{request}: {said}");
-        assert!(said.contains("error: "), "{request}: {said}");
+        let log = crate::common::stderr(&output);
+        assert_eq!(output.status.code(), Some(1), "{request}: {log}");
+        assert!(log.contains("error: "), "{request}: {log}");
     }
-    assert_eq!(client.get(b"k").unwrap(), None, "what was asked for is done");
-    assert!(!replica.has_ended());
+    assert_eq!(client.get(b"k").unwrap(), None, "the requests were executed");
+    assert!(!replica.has_exited());
 }

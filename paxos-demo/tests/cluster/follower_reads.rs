@@ -1,6 +1,6 @@
-//! Reads that a follower answers, by the tails of a quorum.
+//! Quorum reads at followers.
 
-use crate::common::{PATIENCE, Redis, free_ports, program, start, wait_for, without_retries};
+use crate::common::{Redis, TIMEOUT, free_ports, program, start, wait_for, without_retries};
 use paxos_demo::cli::BackendChoice;
 use paxos_demo::cluster::{Cluster, Spec};
 use paxos_demo::node::NodeStatus;
@@ -17,10 +17,10 @@ fn group(backend: BackendChoice) -> Cluster {
 }
 
 fn status(cluster: &Cluster, id: usize) -> NodeStatus {
-    wait_for("a status", || cluster.statuses(PATIENCE).unwrap().swap_remove(id))
+    wait_for("a status", || cluster.statuses(TIMEOUT).unwrap().swap_remove(id))
 }
 
-/// The leader, and those behind it.
+/// Returns the leader and the two followers.
 fn members(cluster: &Cluster) -> [usize; 3] {
     let leads = |id: &usize| status(cluster, *id).replica.role == RoleName::Leader;
     let leader = wait_for("a leader", || (0..3).find(leads));
@@ -28,11 +28,11 @@ fn members(cluster: &Cluster) -> [usize; 3] {
 }
 
 fn connect(cluster: &Cluster, id: usize) -> Redis {
-    Redis::connect(cluster.resp_address(id).expect("asked for"))
+    Redis::connect(cluster.resp_address(id).expect("the spec has a Redis port"))
 }
 
 #[test]
-fn a_follower_answers_with_what_was_written_just_before() {
+fn follower_reads_latest_write() {
     let cluster = group(BackendChoice::Udp);
     let [leader, follower, _] = members(&cluster);
     let [mut writer, mut reader] = [leader, follower].map(|id| connect(&cluster, id));
@@ -42,18 +42,18 @@ fn a_follower_answers_with_what_was_written_just_before() {
     }
     assert_eq!(status(&cluster, follower).replica.counters.reads_by_tails, 50);
 
-    // These are the leader's: no datagram holds the one, and only an op ends the other.
+    // These reads go to the leader: one result exceeds a datagram, and the other key expires only through an op.
     let long = "v".repeat(100_000);
     assert_eq!(reader.call(&["SET", "long", &long]), "+OK");
     assert_eq!(reader.call(&["GET", "long"]), long);
     assert_eq!(reader.call(&["SET", "k", "fleeting", "PX", "50"]), "+OK");
-    wait_for("its end", || (reader.call(&["GET", "k"]) != "fleeting").then_some(()));
+    wait_for("the key to expire", || (reader.call(&["GET", "k"]) != "fleeting").then_some(()));
 }
 
 #[cfg(feature = "ebpf")]
 #[test]
-fn a_follower_needs_no_other_process_to_answer() {
-    if !crate::common::privileged("a_follower_needs_no_other_process_to_answer") {
+fn follower_reads_while_peer_processes_are_paused() {
+    if !crate::common::privileged("follower_reads_while_peer_processes_are_paused") {
         return;
     }
     let cluster = group(BackendChoice::Ebpf);

@@ -1,4 +1,4 @@
-//! Two groups on the same hosts and interfaces: each commits its own requests, and none hears the other.
+//! Several groups on the same hosts and interfaces.
 #![cfg(feature = "ebpf")]
 
 use std::process::Command;
@@ -14,8 +14,8 @@ use paxos_demo::stop::Stop;
 const BACKENDS: [BackendChoice; 2] = [BackendChoice::Ebpf, BackendChoice::Udp];
 
 #[test]
-fn two_groups_on_the_same_hosts_keep_to_themselves() {
-    if !privileged("two_groups_on_the_same_hosts_keep_to_themselves") {
+fn groups_on_same_hosts_are_isolated() {
+    if !privileged("groups_on_same_hosts_are_isolated") {
         return;
     }
     for (backend, leaders) in BACKENDS.into_iter().zip([Leaders::Spread, Leaders::Together]) {
@@ -29,9 +29,9 @@ fn two_groups_on_the_same_hosts_keep_to_themselves() {
             seconds: 1.0,
             repeat: 0,
         };
-        let mut of = paxos_demo::cluster::Spec::new(3).unwrap();
-        of.program = program();
-        let clusters = run::start(&spec, &of, &Stop::default()).unwrap();
+        let mut cluster_spec = paxos_demo::cluster::Spec::new(3).unwrap();
+        cluster_spec.program = program();
+        let clusters = run::start(&spec, &cluster_spec, &Stop::default()).unwrap();
         for (cluster, value) in clusters.iter().zip(["one", "two"]) {
             cluster.client().unwrap().put(b"whose", value.as_bytes()).unwrap();
         }
@@ -40,12 +40,16 @@ fn two_groups_on_the_same_hosts_keep_to_themselves() {
             assert_eq!(client.get(b"whose").unwrap().as_deref(), Some(value.as_bytes()), "{backend}");
             let statuses = cluster.statuses(Duration::from_secs(5)).unwrap();
             let statuses: Vec<_> = statuses.into_iter().map(Option::unwrap).collect();
-            assert_eq!(run::heard_of_others(&statuses), 0);
+            assert_eq!(run::misdelivered_packets(&statuses), 0);
             assert_eq!(statuses.iter().map(|s| s.replica.keys).max(), Some(1), "its own key, and no other");
-            let passed_on =
+            let foreign_packets =
                 |s: &paxos_demo::node::NodeStatus| s.node.verdicts.get("pass_foreign").copied().unwrap_or(0);
-            let looked = statuses.iter().map(passed_on).sum::<u64>() > 0;
-            assert_eq!(looked, backend == BackendChoice::Ebpf, "the other's packets pass its programs");
+            let saw_foreign = statuses.iter().map(foreign_packets).sum::<u64>() > 0;
+            assert_eq!(
+                saw_foreign,
+                backend == BackendChoice::Ebpf,
+                "the programs pass the other group's packets"
+            );
         }
         let hosts = |i: usize| clusters[i].config().replicas[0].ip();
         assert_eq!(hosts(0) == hosts(1), leaders == Leaders::Together);
@@ -53,8 +57,8 @@ fn two_groups_on_the_same_hosts_keep_to_themselves() {
 }
 
 #[test]
-fn groups_are_loaded_at_once_and_compared() {
-    if !privileged("groups_are_loaded_at_once_and_compared") {
+fn groups_benchmark_reports_each_group() {
+    if !privileged("groups_benchmark_reports_each_group") {
         return;
     }
     let directory = tempfile::tempdir().unwrap();

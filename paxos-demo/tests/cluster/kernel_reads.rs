@@ -1,8 +1,8 @@
-//! Reads that the leader's kernel answers, and writes that a follower's sends on.
+//! The kernel read cache at the leader, and kernel redirects at followers.
 #![cfg(feature = "ebpf")]
 
 use crate::common::{
-    PATIENCE, patient, pause, privileged, program, signal, start, wait_for, without_retries,
+    TIMEOUT, pause, privileged, program, signal, start, wait_for, with_long_timeouts, without_retries,
 };
 use electrode_replica::RawClient;
 use electrode_replica::node::process::NodeStatus;
@@ -16,37 +16,36 @@ use std::sync::{Arc, Barrier};
 use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
-/// Three replicas over eBPF.
 fn over_ebpf(kernel_reads: bool) -> Cluster {
     let mut spec = Spec::new(3).unwrap();
     (spec.program, spec.backend, spec.kernel_reads) = (program(), BackendChoice::Ebpf, kernel_reads);
     start(without_retries(spec))
 }
 
-/// Who leads, and how many questions its kernel has answered.
+/// Returns the leader and its number of kernel cache hits.
 fn leader(cluster: &Cluster) -> (usize, u64) {
     wait_for("a leader", || {
-        let statuses = cluster.statuses(PATIENCE).unwrap();
+        let statuses = cluster.statuses(TIMEOUT).unwrap();
         let leads = |status: &Option<NodeStatus>| {
             status.as_ref().is_some_and(|status| status.replica.role == RoleName::Leader)
         };
         let id = statuses.iter().position(leads)?;
-        Some((id, answers(&statuses[id])))
+        Some((id, kernel_replies(&statuses[id])))
     })
 }
 
-fn answers(status: &Option<NodeStatus>) -> u64 {
+fn kernel_replies(status: &Option<NodeStatus>) -> u64 {
     status.as_ref().and_then(|status| status.node.verdicts.get("tx_answer").copied()).unwrap_or(0)
 }
 
-/// Earlier kernels leave it to the process.
-fn can_answer() -> bool {
+/// Before Linux 6.6, the process serves all reads.
+fn has_read_cache() -> bool {
     electrode::probe::kernel_version().is_some_and(|version| version >= (6, 6))
 }
 
 #[test]
-fn a_leaders_kernel_answers_again_unless_that_is_switched_off() {
-    if !privileged("a_leaders_kernel_answers_again_unless_that_is_switched_off") {
+fn read_cache_serves_reads_unless_disabled() {
+    if !privileged("read_cache_serves_reads_unless_disabled") {
         return;
     }
     for kernel_reads in [true, false] {
@@ -58,8 +57,8 @@ fn a_leaders_kernel_answers_again_unless_that_is_switched_off() {
                 assert_eq!(client.get(b"k").unwrap(), Some(vec![round]));
             }
         }
-        assert_eq!(leader(&cluster).1 > 0, kernel_reads && can_answer());
-        // No datagram holds it any more.
+        assert_eq!(leader(&cluster).1 > 0, kernel_reads && has_read_cache());
+        // The new value exceeds a datagram, so it cannot be cached.
         let value = vec![7; 100_000];
         client.put(b"k", &value).unwrap();
         assert_eq!(client.get(b"k").unwrap(), Some(value));
@@ -67,8 +66,8 @@ fn a_leaders_kernel_answers_again_unless_that_is_switched_off() {
 }
 
 #[test]
-fn a_kernel_that_had_no_use_for_answers_gets_them_again() {
-    if !privileged("a_kernel_that_had_no_use_for_answers_gets_them_again") || !can_answer() {
+fn cache_fills_pause_and_resume() {
+    if !privileged("cache_fills_pause_and_resume") || !has_read_cache() {
         return;
     }
     let cluster = over_ebpf(true);
@@ -95,10 +94,10 @@ fn a_kernel_that_had_no_use_for_answers_gets_them_again() {
     assert_eq!(client.get(b"k").unwrap().unwrap(), b"last");
 }
 
-/// However long nobody else can lead, and although no op brings the time.
+/// The cache entry must expire within the lease, although no op advances the cluster time.
 #[test]
-fn what_has_expired_is_not_told_again() {
-    if !privileged("what_has_expired_is_not_told_again") {
+fn expired_key_is_not_served_from_cache() {
+    if !privileged("expired_key_is_not_served_from_cache") {
         return;
     }
     let mut spec = Spec::new(3).unwrap();
@@ -112,17 +111,17 @@ fn what_has_expired_is_not_told_again() {
     client.request(&set).unwrap();
     let since = Instant::now();
     while client.get(b"k").unwrap().is_some() {
-        assert!(since.elapsed() < Duration::from_secs(10), "it is told for as long as the lease lasts");
+        assert!(since.elapsed() < Duration::from_secs(10), "the cache serves an expired key");
     }
 }
 
-/// For as long as nobody else can lead; then not even those who know no other leader get an old value.
+/// The kernel serves reads only until the lease ends. After a failover, no client gets the old value.
 #[test]
-fn reads_go_on_while_the_leaders_process_hangs() {
-    if !privileged("reads_go_on_while_the_leaders_process_hangs") || !can_answer() {
+fn reads_continue_while_leader_is_paused() {
+    if !privileged("reads_continue_while_leader_is_paused") || !has_read_cache() {
         return;
     }
-    let mut spec = patient(Spec::new(3).unwrap());
+    let mut spec = with_long_timeouts(Spec::new(3).unwrap());
     (spec.program, spec.backend) = (program(), BackendChoice::Ebpf);
     spec.timeouts.leader_timeout_ms = 1000;
     let cluster = start(spec);
@@ -137,7 +136,7 @@ fn reads_go_on_while_the_leaders_process_hangs() {
     (0..3).for_each(|_| assert_eq!(reader.get(b"k").unwrap().unwrap(), b"old"));
     let (id, _) = leader(&cluster);
     pause(cluster.pid(id).unwrap());
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     for client in 1..=20 {
         group.encode_request(
             &ClientRequest { client, request: READ | 1, attempt: 1, command: &get },
@@ -189,15 +188,15 @@ fn submit_together<T>(client: &RawClient, leader_pid: u32, submit: impl FnOnce()
     submitted
 }
 
-/// Each caller gets the newest value of its own key, whether the kernel has all of a row or not.
+/// Each caller gets the latest value of its key, whether the whole read batch is cached or not.
 #[test]
-fn reads_that_are_ready_together_share_a_packet() {
-    if !privileged("reads_that_are_ready_together_share_a_packet") || !can_answer() {
+fn concurrent_reads_share_packets() {
+    if !privileged("concurrent_reads_share_packets") || !has_read_cache() {
         return;
     }
     let cluster = over_ebpf(true);
-    let outside = cluster.fabric().unwrap().host(3).netns();
-    let reader = outside.run(|| RawClient::connect(&cluster.config().clone().into())).unwrap().unwrap();
+    let client_netns = cluster.fabric().unwrap().host(3).netns();
+    let reader = client_netns.run(|| RawClient::connect(&cluster.config().clone().into())).unwrap().unwrap();
     let (mut writer, mut values) = (cluster.client().unwrap(), Vec::new());
     for key in 0..40 {
         values.push(vec![key; key.into()]);
@@ -221,9 +220,9 @@ fn reads_that_are_ready_together_share_a_packet() {
             assert_eq!(Outcome::parse(&pollster::block_on(call).unwrap()), Ok(Outcome::Value(value)));
         }
     }
-    let statuses = cluster.statuses(PATIENCE).unwrap();
+    let statuses = cluster.statuses(TIMEOUT).unwrap();
     let by_process: u64 = statuses.iter().flatten().map(|status| status.replica.counters.reads).sum();
-    let packets: u64 = statuses.iter().map(answers).sum();
+    let packets: u64 = statuses.iter().map(kernel_replies).sum();
     assert!(
         by_process + packets < 3000,
         "of 4000 reads, {by_process} by the process and the rest in {packets} packets"
@@ -231,13 +230,13 @@ fn reads_that_are_ready_together_share_a_packet() {
 }
 
 #[test]
-fn a_followers_kernel_tells_writers_who_leads() {
-    if !privileged("a_followers_kernel_tells_writers_who_leads") || !can_answer() {
+fn follower_kernel_redirects_writers() {
+    if !privileged("follower_kernel_redirects_writers") || !has_read_cache() {
         return;
     }
     let cluster = over_ebpf(true);
     let (socket, group) = (cluster.client_socket().unwrap(), cluster.group());
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let (mut set, mut datagram, mut buffer) = (Vec::new(), Vec::new(), [0; 2048]);
     Command::Set { key: b"k", value: b"v" }.encode(&mut set).unwrap();
     let (leader, _) = leader(&cluster);
@@ -247,10 +246,10 @@ fn a_followers_kernel_tells_writers_who_leads() {
         socket.send_to(&datagram, group.members()[follower]).unwrap();
         let length = socket.recv(&mut buffer).unwrap();
         let reply = group.parse_reply(&buffer[..length]).unwrap();
-        let told = (reply.status, reply.leader.index(), reply.client, reply.request, reply.attempt);
-        assert_eq!(told, (ReplyStatus::NotLeader, leader, client, 1, 1));
+        let actual = (reply.status, reply.leader.index(), reply.client, reply.request, reply.attempt);
+        assert_eq!(actual, (ReplyStatus::NotLeader, leader, client, 1, 1));
     }
     // The process redirects one writer per 100 ms, and the kernel the others.
-    assert!(answers(&cluster.statuses(PATIENCE).unwrap()[follower]) > 400);
+    assert!(kernel_replies(&cluster.statuses(TIMEOUT).unwrap()[follower]) > 400);
     assert_eq!(cluster.client().unwrap().get(b"k").unwrap(), None);
 }

@@ -29,8 +29,8 @@ fn bench_replicates_large_values_over_a_slow_link() {
 }
 
 #[test]
-fn a_wiped_follower_fetches_the_state_through_the_rate_limit() {
-    if !privileged("a_wiped_follower_fetches_the_state_through_the_rate_limit") {
+fn rejoin_respects_link_rate_limit() {
+    if !privileged("rejoin_respects_link_rate_limit") {
         return;
     }
     let (json, text) = report(

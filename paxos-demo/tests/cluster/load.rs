@@ -1,20 +1,22 @@
-//! `load` on groups that run already, as processes of their own.
+//! `paxos-demo load` against running clusters.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::common::{loopback, patient, pause, program, run, signal, start, stderr, stdout, wait_for};
+use crate::common::{
+    loopback, pause, program, run, signal, start, stderr, stdout, wait_for, with_long_timeouts,
+};
 use paxos_demo::cluster::Cluster;
 use paxos_demo::load::report::LoadReport;
 use paxos_demo::report::Report;
 use paxos_demo::workload::{self, Control, Load, Phase};
 
-/// `load` of this group, with these words and files.
-fn load(cluster: &Cluster, words: &str) -> Command {
+/// Builds a `load` command for the cluster.
+fn load(cluster: &Cluster, args: &str) -> Command {
     let mut command = Command::new(program());
-    command.arg("load").arg("--config").arg(cluster.config_path()).args(words.split_whitespace());
+    command.arg("load").arg("--config").arg(cluster.config_path()).args(args.split_whitespace());
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
@@ -23,15 +25,15 @@ fn read(path: &Path) -> LoadReport {
     LoadReport::from_json(&std::fs::read_to_string(path).unwrap()).unwrap()
 }
 
-/// Keys of the store, as every replica has them.
+/// Returns each replica's number of keys.
 fn keys(cluster: &Cluster) -> Vec<u64> {
-    let statuses = cluster.statuses(crate::common::PATIENCE).unwrap();
+    let statuses = cluster.statuses(crate::common::TIMEOUT).unwrap();
     statuses.into_iter().map(|status| status.unwrap().replica.keys).collect()
 }
 
 #[test]
-fn generators_that_begin_together_are_one_and_leave_nothing() {
-    let mut spec = patient(loopback(3));
+fn concurrent_generators_join_reports_and_clean_up() {
+    let mut spec = with_long_timeouts(loopback(3));
     spec.authenticated = true;
     let cluster = start(spec);
     let mut client = cluster.client().unwrap();
@@ -39,10 +41,10 @@ fn generators_that_begin_together_are_one_and_leave_nothing() {
 
     let temp = tempfile::tempdir().unwrap();
     let file = |name: &str| temp.path().join(name);
-    let at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() + 3;
+    let start_at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() + 3;
     let generators = ["a.json", "b.json"].map(|name| {
-        let words = format!("--clients 2 --seconds 2 --reads 50 --start-at {at} --json");
-        load(&cluster, &words).arg(file(name)).spawn().unwrap()
+        let args = format!("--clients 2 --seconds 2 --reads 50 --start-at {start_at} --json");
+        load(&cluster, &args).arg(file(name)).spawn().unwrap()
     });
     for generator in generators {
         let output = generator.wait_with_output().unwrap();
@@ -51,13 +53,13 @@ fn generators_that_begin_together_are_one_and_leave_nothing() {
     }
     assert_eq!(client.get(b"greeting").unwrap(), Some(b"hello".to_vec()));
     // A follower may not have applied the last removal yet.
-    wait_for("the keys to go", || (keys(&cluster) == [1; 3]).then_some(()));
+    wait_for("the keys to be deleted", || (keys(&cluster) == [1; 3]).then_some(()));
 
     // No generator may begin early. The scheduler decides how late each one is, so align the windows before the join.
     for path in ["a.json", "b.json"].map(file) {
         let mut part = read(&path);
-        assert!(part.windows[0].began_ms >= at * 1000);
-        (part.windows[0].began_ms, part.report.runs[0].seconds) = (at * 1000, 2.0);
+        assert!(part.windows[0].began_ms >= start_at * 1000);
+        (part.windows[0].began_ms, part.report.runs[0].seconds) = (start_at * 1000, 2.0);
         std::fs::write(path, part.to_json()).unwrap();
     }
     let joined = file("all.json");
@@ -72,24 +74,24 @@ fn generators_that_begin_together_are_one_and_leave_nothing() {
     let count = |part: &LoadReport| part.windows[0].latency_ns.iter().map(|(_, count)| count).sum::<u64>();
     assert_eq!(count(&all), parts.iter().map(count).sum::<u64>());
 
-    // It was written beside its parts: `*.json` names it as well.
+    // A glob such as `*.json` would match the joined report as well as its inputs.
     let output = run(&["load", "--join", &names[0], &names[2]]);
     assert_eq!(output.status.code(), Some(1));
     assert!(stderr(&output).contains("already included in another report"), "{}", stderr(&output));
 }
 
-/// Whoever waits for the group has arrived all the same: a stop of 0.8 s is what hundreds of requests notice, not one for each client.
+/// Guards against coordinated omission: an outage must delay every request that is due during it, not one per client.
 #[test]
-fn a_group_that_stands_still_is_seen_in_an_open_loop() {
-    let cluster = start(patient(loopback(3)));
+fn open_loop_latency_includes_outage() {
+    let cluster = start(with_long_timeouts(loopback(3)));
     let (socket, group) = (cluster.client_socket().unwrap(), cluster.group());
     let (control, load) = (Arc::new(Control::default()), Load { rate: Some(500.0), ..Load::closed(4, 64) });
     control.enter(Phase::Measure);
     let shared = Arc::clone(&control);
     let generator = std::thread::spawn(move || workload::run(socket, &group, load, &shared).unwrap());
     let await_responses = |more: u64| {
-        let enough = control.answered() + more;
-        wait_for("responses", || (control.answered() >= enough).then_some(()));
+        let target = control.answered() + more;
+        wait_for("responses", || (control.answered() >= target).then_some(()));
     };
     let replicas = || (0..3).map(|id| cluster.pid(id).unwrap());
     await_responses(10);
@@ -104,7 +106,7 @@ fn a_group_that_stands_still_is_seen_in_an_open_loop() {
 }
 
 #[test]
-fn several_settings_are_a_picture() {
+fn report_of_several_settings_can_be_plotted() {
     let cluster = start(loopback(1));
     let temp = tempfile::tempdir().unwrap();
     let json = temp.path().join("report.json");
@@ -118,28 +120,28 @@ fn several_settings_are_a_picture() {
 }
 
 #[test]
-fn what_cannot_be_is_said_and_what_to_try() {
+fn errors_give_advice() {
     let mut cluster = start(loopback(1));
-    let said = |cluster: &Cluster, words: &str, code: i32| {
-        let output = load(cluster, words).output().unwrap();
-        assert_eq!(output.status.code(), Some(code), "{words}: {}", stderr(&output));
+    let stderr_of = |cluster: &Cluster, args: &str, code: i32| {
+        let output = load(cluster, args).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{args}: {}", stderr(&output));
         stderr(&output)
     };
     let json = cluster.config_path().with_file_name("overload.json");
-    let text = said(&cluster, &format!("--rate 10000000 --seconds 0.1 --json {}", json.display()), 1);
+    let text = stderr_of(&cluster, &format!("--rate 10000000 --seconds 0.1 --json {}", json.display()), 1);
     match read(&json).report.runs[0].requests {
         0 => assert!(text.contains("no request completed in a measurement window"), "{text}"),
         _ => assert!(text.contains("lower --rate") && text.contains("--clients"), "{text}"),
     }
-    let text = said(&cluster, "--payload-bytes 64,2000000 --seconds 0.1", 1);
+    let text = stderr_of(&cluster, "--payload-bytes 64,2000000 --seconds 0.1", 1);
     assert!(text.contains("--payload-bytes") && text.contains("shorter"), "{text}");
-    assert!(said(&cluster, "--start-at 5", 2).contains("takes a Unix time"));
-    let missing = said(&cluster, "--join no.json", 1);
+    assert!(stderr_of(&cluster, "--start-at 5", 2).contains("takes a Unix time"));
+    let missing = stderr_of(&cluster, "--join no.json", 1);
     assert!(missing.contains("cannot read no.json"), "{missing}");
     let toml = cluster.config_path();
-    let text = said(&cluster, &format!("--join {}", toml.display()), 1);
+    let text = stderr_of(&cluster, &format!("--join {}", toml.display()), 1);
     assert!(text.contains("cluster.toml: not a `bench --json` or `load --json` report"), "{text}");
     cluster.kill(0).unwrap();
-    let text = said(&cluster, "", 1);
+    let text = stderr_of(&cluster, "", 1);
     assert!(text.contains("no replica of") && text.contains("Check that the group is running"), "{text}");
 }

@@ -3,6 +3,7 @@
 #[path = "../common/mod.rs"]
 mod common;
 
+mod addresses;
 mod authentication;
 mod backup;
 mod capacity;
@@ -14,6 +15,7 @@ mod faults;
 mod follower_reads;
 mod groups;
 mod kernel_reads;
+mod learners;
 mod links;
 mod load;
 mod measuring;
@@ -21,10 +23,7 @@ mod member_health;
 mod monitoring;
 mod moves;
 mod networks;
-mod observers;
 mod operating;
-mod ordinary_user;
-mod places;
 mod program;
 mod reading;
 mod reload;
@@ -35,4 +34,5 @@ mod stop;
 mod storage;
 mod under_load;
 mod underlays;
+mod unprivileged;
 mod voters;

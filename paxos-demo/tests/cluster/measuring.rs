@@ -1,4 +1,4 @@
-//! The commands that measure: `bench`, `plot` and `demo`.
+//! The `bench`, `plot` and `demo` commands.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -9,8 +9,8 @@ use paxos_demo::config::Durability;
 use paxos_demo::report::{Report, Run, Summary};
 
 #[test]
-fn bench_writes_its_report_and_pictures() {
-    if !privileged("bench_writes_its_report_and_pictures") {
+fn bench_writes_report_and_plots() {
+    if !privileged("bench_writes_report_and_plots") {
         return;
     }
     let temp = tempfile::tempdir().unwrap();
@@ -46,16 +46,15 @@ fn bench_writes_its_report_and_pictures() {
         assert!(run.leader_syscalls_per_request > 0.0, "{run:?}");
         assert_eq!(run.backend == "ebpf", !run.hook.is_empty(), "{run:?}");
     }
-    // What was varied is the number of clients.
-    let pictures: Vec<_> =
-        std::fs::read_dir(plots).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert_eq!(pictures, ["latency-throughput-3.svg"]);
+    // Only the number of clients varies, so there is one plot.
+    let files: Vec<_> = std::fs::read_dir(plots).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert_eq!(files, ["latency-throughput-3.svg"]);
     assert!(stderr(&output).contains("[1/"), "progress is visible");
 }
 
 #[test]
-fn bench_shows_what_keys_cost() {
-    if !privileged("bench_shows_what_keys_cost") {
+fn bench_compares_authentication() {
+    if !privileged("bench_compares_authentication") {
         return;
     }
     let temp = tempfile::tempdir().unwrap();
@@ -78,8 +77,8 @@ fn bench_shows_what_keys_cost() {
 }
 
 #[test]
-fn bench_shows_what_a_disk_costs_and_where_the_leader_is() {
-    if !privileged("bench_shows_what_a_disk_costs_and_where_the_leader_is") {
+fn bench_compares_durability_and_reports_leader_cpu() {
+    if !privileged("bench_compares_durability_and_reports_leader_cpu") {
         return;
     }
     let temp = tempfile::tempdir().unwrap();
@@ -90,9 +89,9 @@ fn bench_shows_what_a_disk_costs_and_where_the_leader_is() {
     let output = run(&arguments);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     let report: Report = serde_json::from_str(&std::fs::read_to_string(&json).unwrap()).unwrap();
-    let kept = |run: &Run| (run.setting.durability, run.setting.log_slots);
-    let kept: Vec<_> = report.runs.iter().map(kept).collect();
-    assert_eq!(kept, [(Durability::Memory, 1024), (Durability::Disk, 1024)]);
+    let settings = |run: &Run| (run.setting.durability, run.setting.log_slots);
+    let settings: Vec<_> = report.runs.iter().map(settings).collect();
+    assert_eq!(settings, [(Durability::Memory, 1024), (Durability::Disk, 1024)]);
     let kernel = &report.host.kernel;
     assert!(kernel.chars().all(|c| c.is_ascii_digit() || c == '.'), "{kernel}");
     for run in &report.runs {
@@ -104,7 +103,7 @@ fn bench_shows_what_a_disk_costs_and_where_the_leader_is() {
 }
 
 #[test]
-fn only_one_series_of_runs_is_drawn() {
+fn plot_rejects_reports_of_different_commits() {
     let temp = tempfile::tempdir().unwrap();
     let report = |commit: &str| {
         let path = temp.path().join(format!("{commit}.json"));
@@ -123,17 +122,17 @@ fn only_one_series_of_runs_is_drawn() {
 }
 
 #[test]
-fn the_benchmark_script_knows_its_comparisons() {
+fn bench_script_rejects_unknown_comparison() {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/bench");
     let output = Command::new(script).args(["--only", "rate,nonsense"]).output().unwrap();
     assert_eq!(output.status.code(), Some(2));
-    let said = stderr(&output);
-    assert!(said.contains("nonsense: there are replicas") && said.contains("disk slots rate"), "{said}");
+    let error = stderr(&output);
+    assert!(error.contains("nonsense: there are replicas") && error.contains("disk slots rate"), "{error}");
 }
 
 #[test]
-fn demo_checks_everything_and_exits_0() {
-    if !privileged("demo_checks_everything_and_exits_0") {
+fn demo_succeeds() {
+    if !privileged("demo_succeeds") {
         return;
     }
     let temp = tempfile::tempdir().unwrap();
@@ -147,14 +146,14 @@ fn demo_checks_everything_and_exits_0() {
 }
 
 #[test]
-fn an_interrupted_demo_leaves_nothing() {
-    if !privileged("an_interrupted_demo_leaves_nothing") {
+fn interrupted_demo_cleans_up() {
+    if !privileged("interrupted_demo_cleans_up") {
         return;
     }
-    // At moments of its life from the first to somewhere in the load, which goes on for much longer.
+    // Interrupt it during startup and during the load.
     for after_ms in [5, 100, 400, 1500].into_iter().chain(by_tier(None, Some(3000))) {
         let temp = tempfile::tempdir().unwrap();
-        // Whoever runs the tests in the background has SIGINT ignored, also by what they start.
+        // A shell's background jobs ignore SIGINT, and their children inherit that.
         let mut demo = Command::new("env")
             .arg("--default-signal=INT")
             .arg(program())
@@ -167,18 +166,18 @@ fn an_interrupted_demo_leaves_nothing() {
         let pid = demo.id();
         let replicas = children(pid);
         signal(pid, libc::SIGINT);
-        // Before its handler is in place a signal simply ends it; afterwards it exits with 1.
-        let code = wait_for("its end", || demo.try_wait().unwrap()).code();
+        // The signal kills the process until its handler is installed. Afterwards, it exits with 1.
+        let code = wait_for("the demo to exit", || demo.try_wait().unwrap()).code();
         assert!(matches!(code, None | Some(1)), "after {after_ms} ms");
-        wait_for("the replicas' end", || replicas.iter().all(|pid| !alive(*pid)).then_some(()));
+        wait_for("the replicas to exit", || replicas.iter().all(|pid| !alive(*pid)).then_some(()));
         assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 0, "after {after_ms} ms");
     }
 }
 
 #[cfg(feature = "ebpf")]
 #[test]
-fn bench_leaves_nothing_on_the_machines_bpf_file_system() {
-    if !privileged("bench_leaves_nothing_on_the_machines_bpf_file_system") {
+fn bench_leaves_no_pins_on_host_bpffs() {
+    if !privileged("bench_leaves_no_pins_on_host_bpffs") {
         return;
     }
     let script = r#"

@@ -1,4 +1,4 @@
-//! Groups on loopback with members that are listed but of no use: removed and switched off, or with a frozen disk.
+//! Clusters with configured members that cannot help a quorum: demoted and stopped, or with a frozen disk.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -94,8 +94,8 @@ impl Drop for Undo {
 }
 
 #[test]
-fn a_voter_with_a_frozen_disk_does_not_count() {
-    if !privileged("a_voter_with_a_frozen_disk_does_not_count") {
+fn voter_with_frozen_disk_does_not_count() {
+    if !privileged("voter_with_frozen_disk_does_not_count") {
         return;
     }
     let mut site = Site::new(Durability::Disk);

@@ -1,4 +1,4 @@
-//! What monitoring asks a replica, and the rules that go by it.
+//! The HTTP monitoring endpoints and the Prometheus alert rules.
 
 use std::process::Command;
 
@@ -15,7 +15,7 @@ impl Drop for KillOnDrop {
     }
 }
 
-/// Where Prometheus is installed, it reads the rules.
+/// Checks nothing unless `promtool` is installed.
 #[test]
 fn prometheus_accepts_the_alerts() {
     match Command::new("promtool").args(["check", "rules", RULES]).output() {
@@ -24,9 +24,8 @@ fn prometheus_accepts_the_alerts() {
     }
 }
 
-/// What monitoring asks over HTTP, of a replica as `paxos-demo replica` runs it.
 #[test]
-fn a_replica_answers_monitoring() {
+fn replica_serves_probes_and_metrics() {
     let dir = tempfile::tempdir().unwrap();
     let port = crate::common::free_ports(2);
     let config = dir.path().join("cluster.toml");
@@ -51,31 +50,33 @@ fn a_replica_answers_monitoring() {
         .spawn()
         .unwrap();
     let mut replica = KillOnDrop(replica);
-    let ask = |path: &str| {
+    let http_get = |path: &str| {
         use std::io::{Read, Write};
         let mut stream = std::net::TcpStream::connect(&metrics).ok()?;
         write!(stream, "GET {path} HTTP/1.1\r\nHost: here\r\nConnection: close\r\n\r\n").unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        Some(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        Some(response)
     };
-    wait_for("a replica that serves", || ask("/ready").filter(|answer| answer.contains("\r\n\r\nleader")));
+    wait_for("a replica that serves", || {
+        http_get("/ready").filter(|response| response.contains("\r\n\r\nleader"))
+    });
     let client = |request: &[&str]| {
         let mut client = Command::new(program());
-        // Where it is in the line does not matter.
+        // `--config` may follow the subcommand.
         client.arg("client").args(request).arg("--config").arg(&config);
         assert!(client.status().unwrap().success(), "{request:?}");
     };
     client(&["put", "key", "value"]);
     client(&["get", "key"]);
-    assert!(ask("/safe-to-stop").unwrap().contains("there is no other"), "the only one that has the key");
-    let answers = ["/live", "/safe-to-stop", "/metrics", "/other"].map(|path| ask(path).unwrap());
+    assert!(http_get("/safe-to-stop").unwrap().contains("there is no other"), "no other replica has the key");
+    let responses = ["/live", "/safe-to-stop", "/metrics", "/other"].map(|path| http_get(path).unwrap());
     replica.0.kill().unwrap();
     let mut lines = String::new();
     std::io::Read::read_to_string(&mut replica.0.stdout.take().unwrap(), &mut lines).unwrap();
 
-    let codes = answers.each_ref().map(|answer| answer.split(' ').nth(1).unwrap());
-    assert_eq!(codes, ["200", "503", "200", "404"], "{answers:?}");
+    let codes = responses.each_ref().map(|response| response.split(' ').nth(1).unwrap());
+    assert_eq!(codes, ["200", "503", "200", "404"], "{responses:?}");
     for line in [
         "electrode_leads 1.0",
         "electrode_requests_total{kind=\"write\",outcome=\"done\"} 1",
@@ -84,18 +85,18 @@ fn a_replica_answers_monitoring() {
         "le=\"+Inf\"",
         "# EOF",
     ] {
-        assert!(answers[2].contains(line), "no {line} in {}", answers[2]);
+        assert!(responses[2].contains(line), "no {line} in {}", responses[2]);
     }
     for stage in ["queued", "sent", "committed", "applied"] {
         let count = format!("electrode_batch_seconds_count{{stage=\"{stage}\"}} ");
-        let count = answers[2].split_once(&count).expect("each stage is counted").1;
+        let count = responses[2].split_once(&count).expect("each stage is counted").1;
         assert!(!count.starts_with("0\n"), "{stage}");
     }
-    // Rules that ask for what nobody counts would never fire.
-    let page = std::fs::read_to_string(RULES).unwrap();
+    // An alert on a metric that does not exist would never fire.
+    let rules = std::fs::read_to_string(RULES).unwrap();
     let is_name = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
-    let names = page.split(|c| !is_name(c)).filter(|word| word.starts_with("electrode_"));
-    let missing: Vec<_> = names.filter(|name| !answers[2].contains(*name)).collect();
+    let names = rules.split(|c| !is_name(c)).filter(|word| word.starts_with("electrode_"));
+    let missing: Vec<_> = names.filter(|name| !responses[2].contains(*name)).collect();
     assert!(missing.is_empty(), "{missing:?}");
 
     let events: Vec<serde_json::Value> =

@@ -1,4 +1,4 @@
-//! A member's host is lost, and another one takes its place at another address, while the group serves.
+//! Changing member addresses through cluster.toml and host names.
 
 use std::process::{Command, Stdio};
 use std::sync::atomic::AtomicBool;
@@ -13,7 +13,7 @@ use paxos_demo::status::RoleName;
 
 const LOST: usize = 2;
 
-fn another_host_takes_its_place(backend: BackendChoice) {
+fn member_is_replaced_at_new_address(backend: BackendChoice) {
     let mut spec = Spec::new(3).unwrap();
     (spec.program, spec.backend) = (program(), backend);
     let mut cluster = start(spec);
@@ -24,24 +24,25 @@ fn another_host_takes_its_place(backend: BackendChoice) {
         let writer = scope.spawn(move || write_until(stop, client));
         cluster.kill(LOST).unwrap();
 
-        // The fourth host, which is the clients'.
+        // The replacement runs on the clients' host.
         let (file, mut config) = (cluster.config_path(), cluster.config().clone());
         let host = cluster.fabric().expect("virtual hosts").host(3);
         let first = std::mem::replace(&mut config.replicas[LOST], (host.addr(), 7300).into());
         let log =
             |id: usize| std::fs::read_to_string(file.with_file_name(format!("replica-{id}.log"))).unwrap();
-        // A file with anything that cannot change is refused whole.
+        // A file that changes an immutable setting is rejected entirely.
         let other = ClusterConfig { durability: Durability::Disk, ..config.clone() };
         other.save(&file).unwrap();
         signal(cluster.pid(0).unwrap(), libc::SIGHUP);
-        wait_for("its refusal", || log(0).contains("durability cannot change").then_some(()));
-        // Without its first address it would be another group.
-        for (first_address, answer) in [(None, "add `first_address = "), (Some(first), "replica 2 is at ")] {
+        wait_for("the rejection", || log(0).contains("durability cannot change").then_some(()));
+        // Without `first_address`, the configuration hash would change.
+        for (first_address, expected) in [(None, "add `first_address = "), (Some(first), "replica 2 is at ")]
+        {
             config.first_addresses.extend(first_address.map(|first| (LOST, first)));
             config.save(&file).unwrap();
             for id in [0, 1] {
                 signal(cluster.pid(id).unwrap(), libc::SIGHUP);
-                wait_for(answer, || log(id).contains(answer).then_some(()));
+                wait_for(expected, || log(id).contains(expected).then_some(()));
             }
         }
         let mut command = Command::new("nsenter");
@@ -54,7 +55,7 @@ fn another_host_takes_its_place(backend: BackendChoice) {
 
         let group = Group::new(&config);
         let mut client = Client::over(cluster.client_socket().unwrap(), group);
-        let mut status = || client.statuses(crate::common::PATIENCE).unwrap().remove(LOST);
+        let mut status = || client.statuses(crate::common::TIMEOUT).unwrap().remove(LOST);
         let acks = wait_for("the newcomer to follow", || {
             status()
                 .filter(|s| s.replica.role == RoleName::Follower)
@@ -68,7 +69,7 @@ fn another_host_takes_its_place(backend: BackendChoice) {
         drop(stop_writing);
         let written = writer.join().expect("no request failed");
 
-        // It counts like any other: the two go on without replica 0.
+        // The replacement votes, so the group tolerates the loss of replica 0.
         cluster.kill(0).unwrap();
         for key in 0..written {
             assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&b"written"[..]), "{key}");
@@ -78,34 +79,36 @@ fn another_host_takes_its_place(backend: BackendChoice) {
 }
 
 #[test]
-fn another_host_takes_its_place_over_udp() {
-    if privileged("another_host_takes_its_place_over_udp") {
-        another_host_takes_its_place(BackendChoice::Udp);
+fn member_is_replaced_at_new_address_over_udp() {
+    if privileged("member_is_replaced_at_new_address_over_udp") {
+        member_is_replaced_at_new_address(BackendChoice::Udp);
     }
 }
 
 #[cfg(feature = "ebpf")]
 #[test]
-fn another_host_takes_its_place_on_the_fast_path() {
-    if privileged("another_host_takes_its_place_on_the_fast_path") {
-        another_host_takes_its_place(BackendChoice::Ebpf);
+fn member_is_replaced_at_new_address_over_ebpf() {
+    if privileged("member_is_replaced_at_new_address_over_ebpf") {
+        member_is_replaced_at_new_address(BackendChoice::Ebpf);
     }
 }
 
-/// Containers have names, and get their addresses when they start. Each replica reads a hosts file of the test's.
+/// Containers get new addresses when they start. The replicas resolve names through the test's hosts file.
 #[test]
-fn hosts_that_are_named_are_waited_for_and_followed() {
-    if !privileged("hosts_that_are_named_are_waited_for_and_followed") {
+fn host_names_are_resolved_and_followed() {
+    if !privileged("host_names_are_resolved_and_followed") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
     let (hosts, file) = (dir.path().join("hosts"), dir.path().join("cluster.toml"));
-    let places = electrode_replica::Group::loopback(4).unwrap().replicas.clone();
-    let are_at = |places: &[std::net::SocketAddr]| {
-        let lines = places.iter().enumerate().map(|(id, place)| format!("{} db{id}.test\n", place.ip()));
+    let addresses = electrode_replica::Group::loopback(4).unwrap().replicas.clone();
+    let write_hosts = |addresses: &[std::net::SocketAddr]| {
+        let lines =
+            addresses.iter().enumerate().map(|(id, address)| format!("{} db{id}.test\n", address.ip()));
         std::fs::write(&hosts, lines.collect::<String>()).unwrap();
     };
-    let entry = |id| format!("[[replicas]]\nindex = {id}\naddress = \"db{id}.test:{}\"\n", places[0].port());
+    let entry =
+        |id| format!("[[replicas]]\nindex = {id}\naddress = \"db{id}.test:{}\"\n", addresses[0].port());
     std::fs::write(&file, format!("group = 1\n{}{}{}", entry(0), entry(1), entry(2))).unwrap();
     let run = |log: &str, arguments: &[&str]| {
         let log = std::fs::File::create(dir.path().join(log)).unwrap();
@@ -114,58 +117,60 @@ fn hosts_that_are_named_are_waited_for_and_followed() {
         command.arg(program()).args(arguments).current_dir(dir.path());
         KillOnDrop(command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap())
     };
-    let start = |id: usize, more: &[&str]| {
+    let start = |id: usize, flags: &[&str]| {
         let (id, data) = (id.to_string(), format!("data{id}"));
         run(
             &format!("{id}.log"),
-            &[&["replica", "--id", &id, "--data-dir", &data, "--backend", "udp"], more].concat(),
+            &[&["replica", "--id", &id, "--data-dir", &data, "--backend", "udp"], flags].concat(),
         )
     };
-    let hear = |id: usize, words: &str| {
+    let await_log = |id: usize, text: &str| {
         let log = dir.path().join(format!("{id}.log"));
-        wait_for(words, || std::fs::read_to_string(&log).unwrap().contains(words).then_some(()));
+        wait_for(text, || std::fs::read_to_string(&log).unwrap().contains(text).then_some(()));
     };
     let status = || run("status", &["client", "status", "--wait", "safe"]).0.wait().unwrap().success();
 
-    are_at(&places[..2]);
+    write_hosts(&addresses[..2]);
     let first = [0, 1].map(|id| start(id, &["--bootstrap"]));
-    hear(0, "cannot resolve 'db2.test:");
-    are_at(&places[..3]);
+    await_log(0, "cannot resolve 'db2.test:");
+    write_hosts(&addresses[..3]);
     let third = start(2, &["--bootstrap"]);
     wait_for("the group", || status().then_some(()));
     assert!(run("put", &["client", "put", "key", "value"]).0.wait().unwrap().success());
 
     drop(third);
-    let [one, two, _, other] = places[..] else { panic!() };
-    are_at(&[one, two, other]);
+    let [one, two, _, other] = addresses[..] else { panic!() };
+    write_hosts(&[one, two, other]);
     let third = start(2, &[]);
-    hear(0, &format!("replica 2 is at {other}"));
-    hear(2, "has caught up to op");
-    // Its name is gone when it starts again, and it knows all the same where it was.
+    await_log(0, &format!("replica 2 is at {other}"));
+    await_log(2, "has caught up to op");
+    // When its name no longer resolves, a restarted replica uses its stored address.
     drop(third);
-    are_at(&[one, two]);
+    write_hosts(&[one, two]);
     let _third = start(2, &[]);
-    hear(2, "has caught up to op");
-    assert!(run("get", &["client", "get", "key"]).0.wait().unwrap().success(), "two of three are known");
+    await_log(2, "has caught up to op");
+    assert!(run("get", &["client", "get", "key"]).0.wait().unwrap().success(), "two of three names resolve");
     drop(first);
 }
 
 #[test]
-fn the_log_level_changes_while_it_runs() {
+fn log_level_is_reloaded() {
     let cluster = start(crate::common::loopback(1));
     let file = cluster.config_path();
     let text = std::fs::read_to_string(&file).unwrap();
     let log = || std::fs::read_to_string(file.with_file_name("replica-0.log")).unwrap();
-    let read_again = |lines: &str| {
+    let reload = |lines: &str| {
         std::fs::write(&file, format!("{lines}\n{text}")).unwrap();
         signal(cluster.pid(0).unwrap(), libc::SIGHUP);
     };
-    read_again("log_level = 'warn'\nstate_bytes_max = 5000000");
-    let bound = || cluster.statuses(crate::common::PATIENCE).unwrap().remove(0)?.replica.state_bytes_max;
-    wait_for("the other bound", || bound().filter(|bytes| *bytes == 5_000_000));
-    read_again("log_level = 'loud'");
+    reload("log_level = 'warn'\nstate_bytes_max = 5000000");
+    let limit = || cluster.statuses(crate::common::TIMEOUT).unwrap().remove(0)?.replica.state_bytes_max;
+    wait_for("the new limit", || limit().filter(|bytes| *bytes == 5_000_000));
+    reload("log_level = 'loud'");
     wait_for("a warning", || log().contains("unknown variant `loud`").then_some(()));
     assert!(!log().contains("reloaded cluster.toml"), "{}", log());
-    read_again("");
-    wait_for("news", || log().contains("reloaded cluster.toml: log_level = \"info\"").then_some(()));
+    reload("");
+    wait_for("the reload message", || {
+        log().contains("reloaded cluster.toml: log_level = \"info\"").then_some(())
+    });
 }

@@ -13,20 +13,21 @@ fn page(name: &str) -> String {
     std::fs::read_to_string(path).unwrap()
 }
 
-/// What stands in the first block of this language behind a heading.
+/// Returns the first code block in `language` under a heading.
 fn block(page: &str, heading: &str, language: &str) -> String {
     blocks(page, heading, language).remove(0)
 }
 
 fn blocks(page: &str, heading: &str, language: &str) -> Vec<String> {
-    let (_, behind) = page.split_once(&format!("\n## {heading}\n")).unwrap_or_else(|| panic!("no {heading}"));
-    let section = behind.split("\n## ").next().unwrap();
-    let begin = format!("```{language}\n");
-    let blocks = section.split(&begin).skip(1).map(|rest| rest.split("```").next().unwrap().to_owned());
+    let (_, rest_of_page) =
+        page.split_once(&format!("\n## {heading}\n")).unwrap_or_else(|| panic!("no {heading}"));
+    let section = rest_of_page.split("\n## ").next().unwrap();
+    let fence = format!("```{language}\n");
+    let blocks = section.split(&fence).skip(1).map(|rest| rest.split("```").next().unwrap().to_owned());
     blocks.collect()
 }
 
-/// Three machines with the program on their path, each with a directory of its own.
+/// Three virtual hosts, each with its own directory and `paxos-demo` on its `PATH`.
 struct Hosts {
     fabric: Fabric,
     temp: tempfile::TempDir,
@@ -41,7 +42,7 @@ impl Hosts {
         let page = page("configuration.md");
         for host in 0..HOSTS {
             std::fs::create_dir(hosts.dir(host)).unwrap();
-            // The addresses are those of these hosts.
+            // Substitute the virtual hosts' addresses.
             let config = block(&page, "cluster.toml", "toml").replace("10.0.0.", "10.76.0.");
             std::fs::write(hosts.dir(host).join("cluster.toml"), config).unwrap();
             hosts.run(host, "ip link set lo up");
@@ -65,37 +66,37 @@ impl Hosts {
 
     fn run(&self, host: usize, line: &str) -> String {
         let output = self.command(host, line).output().unwrap();
-        let (said, error) = (output.stdout, String::from_utf8_lossy(&output.stderr).into_owned());
+        let (printed, error) = (output.stdout, String::from_utf8_lossy(&output.stderr).into_owned());
         assert!(output.status.success(), "host {host}: {line}: {error}");
-        String::from_utf8(said).unwrap()
+        String::from_utf8(printed).unwrap()
     }
 
-    /// Does on a host what the lines say; what they print.
-    fn follow(&mut self, host: usize, lines: &str) -> Vec<String> {
-        let mut said = Vec::new();
+    /// Runs shell lines on a host and returns their outputs. A replica runs in the background.
+    fn run_script(&mut self, host: usize, lines: &str) -> Vec<String> {
+        let mut printed = Vec::new();
         for line in lines.lines() {
             if !line.starts_with("paxos-demo replica ") {
-                said.push(self.run(host, line));
+                printed.push(self.run(host, line));
                 continue;
             }
             if let Some(mut before) = self.replicas[host].take() {
-                assert!(before.wait().unwrap().success(), "it was stopped as planned");
+                assert!(before.wait().unwrap().success(), "the previous process exited cleanly");
             }
             let log =
                 std::fs::File::options().append(true).create(true).open(self.dir(host).join("log")).unwrap();
             self.replicas[host] =
                 Some(self.command(host, line).stdout(Stdio::null()).stderr(log).spawn().unwrap());
         }
-        said
+        printed
     }
 
-    /// Waits for a group that serves.
+    /// Waits for a leader and two followers.
     fn await_group(&self) {
         wait_for("all to serve", || {
             let status = self.command(0, "paxos-demo client --config cluster.toml status").output().unwrap();
-            let said = String::from_utf8_lossy(&status.stdout).into_owned();
-            let serve = said.matches(" Leader in view").count() == 1
-                && said.matches(" Follower in view").count() == 2;
+            let printed = String::from_utf8_lossy(&status.stdout).into_owned();
+            let serve = printed.matches(" Leader in view").count() == 1
+                && printed.matches(" Follower in view").count() == 2;
             serve.then_some(())
         });
     }
@@ -111,24 +112,24 @@ impl Drop for Hosts {
 }
 
 #[test]
-fn a_group_is_run_by_who_reads_one_page() {
-    if !privileged("a_group_is_run_by_who_reads_one_page") {
+fn documented_procedures_work() {
+    if !privileged("documented_procedures_work") {
         return;
     }
     let page = ["operating.md", "compatibility.md", "durability.md"].map(page).concat();
     let mut hosts = Hosts::new();
-    let [start, ask] = &blocks(&page, "Deploy", "sh")[..2] else { panic!("two blocks") };
-    let found = |hosts: &mut Hosts| {
-        (0..HOSTS).for_each(|host| drop(hosts.follow(host, start)));
+    let [start, client_commands] = &blocks(&page, "Deploy", "sh")[..2] else { panic!("two blocks") };
+    let bootstrap = |hosts: &mut Hosts| {
+        (0..HOSTS).for_each(|host| drop(hosts.run_script(host, start)));
         hosts.await_group();
     };
-    found(&mut hosts);
-    let said = hosts.follow(1, ask);
-    assert_eq!(said[0].lines().count(), HOSTS);
-    assert_eq!(said[1..], ["OK\n", "hello\n"]);
+    bootstrap(&mut hosts);
+    let printed = hosts.run_script(1, client_commands);
+    assert_eq!(printed[0].lines().count(), HOSTS);
+    assert_eq!(printed[1..], ["OK\n", "hello\n"]);
 
     let upgrade = block(&page, "Rolling upgrade", "sh");
-    (0..HOSTS).for_each(|host| drop(hosts.follow(host, &upgrade)));
+    (0..HOSTS).for_each(|host| drop(hosts.run_script(host, &upgrade)));
     hosts.await_group();
     assert_eq!(hosts.run(2, "redis-cli -p 7000 get greeting"), "hello\n");
 
@@ -136,35 +137,35 @@ fn a_group_is_run_by_who_reads_one_page() {
     const STOP: &str = "paxos-demo stop --config cluster.toml --id 0";
     hosts.run(2, STOP);
     std::fs::remove_dir_all(hosts.dir(2).join("data")).unwrap();
-    hosts.follow(2, &block(&page, "Replace a lost disk or host", "sh"));
+    hosts.run_script(2, &block(&page, "Replace a lost disk or host", "sh"));
     hosts.await_group();
 
-    // It gets another address.
+    // The third host moves to another address.
     hosts.run(2, STOP);
-    let there = block(&page, "Move a replica to another address", "toml").replace("10.0.0.", "10.76.0.");
+    let new_entry = block(&page, "Move a replica to another address", "toml").replace("10.0.0.", "10.76.0.");
     hosts.run(2, "ip addr add 10.76.0.9/24 dev eth0");
     for host in 0..HOSTS {
         let file = hosts.dir(host).join("cluster.toml");
         let config = std::fs::read_to_string(&file).unwrap();
         let (others, _) = config.split_once("[[replicas]]\nindex = 2\n").unwrap();
-        std::fs::write(&file, format!("{others}{there}")).unwrap();
+        std::fs::write(&file, format!("{others}{new_entry}")).unwrap();
     }
     for replica in hosts.replicas[..2].iter().flatten() {
         signal(replica.id(), libc::SIGHUP);
     }
-    hosts.follow(2, upgrade.lines().last().unwrap());
+    hosts.run_script(2, upgrade.lines().last().unwrap());
     hosts.await_group();
     assert_eq!(hosts.run(2, "redis-cli -p 7000 get greeting"), "hello\n");
 
-    let both = block(&page, "Backup and restore", "sh");
-    let (backup, restore) = both.split_once('\n').unwrap();
-    hosts.follow(0, backup);
+    let script = block(&page, "Backup and restore", "sh");
+    let (backup, restore) = script.split_once('\n').unwrap();
+    hosts.run_script(0, backup);
     for host in 0..HOSTS {
         hosts.run(host, "paxos-demo stop --config cluster.toml --id 0 --force");
         std::fs::remove_dir_all(hosts.dir(host).join("data")).unwrap();
     }
-    found(&mut hosts);
+    bootstrap(&mut hosts);
     assert_eq!(hosts.run(1, "redis-cli -p 7000 get greeting"), "\n");
-    hosts.follow(0, restore);
+    hosts.run_script(0, restore);
     assert_eq!(hosts.run(1, "redis-cli -p 7000 get greeting"), "hello\n");
 }

@@ -1,4 +1,4 @@
-//! The program as scripts see it: exit codes, files, and what is left when it has ended.
+//! The command line as scripts see it: exit codes, output, files and cleanup.
 
 use electrode::fabric::NetNs;
 
@@ -18,51 +18,51 @@ use std::process::{Child, Command, Stdio};
 use std::ptr::{null, null_mut};
 use std::time::{Duration, Instant};
 
-/// What the program writes to a terminal.
+/// Runs the program with stdout on a pseudo-terminal, and returns its output.
 fn on_terminal(arguments: &[&str]) -> String {
-    let (mut ours, mut its) = (0, 0);
-    // SAFETY: two descriptors are written, and nothing else is asked for.
-    let opened = unsafe { libc::openpty(&mut ours, &mut its, null_mut(), null(), null()) };
+    let (mut master, mut slave) = (0, 0);
+    // SAFETY: both out-pointers are valid, and the other arguments may be null.
+    let opened = unsafe { libc::openpty(&mut master, &mut slave, null_mut(), null(), null()) };
     assert_eq!(opened, 0);
-    // SAFETY: they are open and nobody else's.
-    let (mut ours, its) = unsafe { (File::from_raw_fd(ours), File::from_raw_fd(its)) };
-    let status = Command::new(program()).args(arguments).stdin(Stdio::null()).stdout(its).status().unwrap();
+    // SAFETY: both descriptors are open and have no other owner.
+    let (mut master, slave) = unsafe { (File::from_raw_fd(master), File::from_raw_fd(slave)) };
+    let status = Command::new(program()).args(arguments).stdin(Stdio::null()).stdout(slave).status().unwrap();
     assert!(status.success());
-    let mut said = vec![0; 1000];
-    let length = ours.read(&mut said).unwrap();
-    String::from_utf8(said[..length].to_vec()).unwrap()
+    let mut log = vec![0; 1000];
+    let length = master.read(&mut log).unwrap();
+    String::from_utf8(log[..length].to_vec()).unwrap()
 }
 
-/// Ends the child if a test fails half way.
-struct Guard(Child);
+/// A `paxos-demo cluster` process that is killed on drop.
+struct Supervisor(Child);
 
-impl Guard {
-    fn start_that_says(arguments: &[&str], temp: &Path, said: impl Into<Stdio>) -> Self {
+impl Supervisor {
+    fn spawn(arguments: &[&str], temp: &Path, log: impl Into<Stdio>) -> Self {
         let mut command = Command::new(program());
-        command.args(arguments).env("TMPDIR", temp).stdin(Stdio::null()).stdout(said);
+        command.args(arguments).env("TMPDIR", temp).stdin(Stdio::null()).stdout(log);
         Self(command.spawn().unwrap())
     }
 
-    /// A group of three on kernel UDP, and the path of its ready file.
-    fn cluster(more: &[&str], temp: &Path) -> (Self, PathBuf) {
-        Self::cluster_that_says(more, temp, Path::new("/dev/null"))
+    /// Starts three replicas over kernel UDP. Also returns the path of the ready file.
+    fn cluster(flags: &[&str], temp: &Path) -> (Self, PathBuf) {
+        Self::cluster_with_log(flags, temp, Path::new("/dev/null"))
     }
 
-    /// The same; what it says goes into a file.
-    fn cluster_that_says(more: &[&str], temp: &Path, said: &Path) -> (Self, PathBuf) {
+    /// Like [`Self::cluster`], with stdout redirected to a file.
+    fn cluster_with_log(flags: &[&str], temp: &Path, log: &Path) -> (Self, PathBuf) {
         let file = temp.join("ready.json");
         let port = free_ports(3).to_string();
-        let of_all = ["cluster", "--replicas", "3", "--backend", "udp", "--resp-port", &port, "--ready-file"];
-        let arguments = [&of_all[..], &[file.to_str().unwrap()], more].concat();
-        (Self::start_that_says(&arguments, temp, File::create(said).unwrap()), file)
+        let common = ["cluster", "--replicas", "3", "--backend", "udp", "--resp-port", &port, "--ready-file"];
+        let arguments = [&common[..], &[file.to_str().unwrap()], flags].concat();
+        (Self::spawn(&arguments, temp, File::create(log).unwrap()), file)
     }
 
     fn exit_code(mut self) -> Option<i32> {
-        wait_for("the program's end", || self.0.try_wait().unwrap()).code()
+        wait_for("the program to exit", || self.0.try_wait().unwrap()).code()
     }
 }
 
-impl Drop for Guard {
+impl Drop for Supervisor {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -70,7 +70,7 @@ impl Drop for Guard {
 }
 
 #[test]
-fn wrong_use_is_2_and_failure_is_1_with_a_reason() {
+fn exit_codes_distinguish_usage_errors_from_failures() {
     for arguments in [&["bench", "--batch", "7"][..], &["replica"], &["nonsense"], &[]] {
         assert_eq!(run(arguments).status.code(), Some(2), "{arguments:?}");
     }
@@ -92,7 +92,7 @@ fn wrong_use_is_2_and_failure_is_1_with_a_reason() {
 }
 
 #[test]
-fn a_client_reads_its_writes_and_a_dead_group_is_an_error() {
+fn client_prints_results_and_errors() {
     let mut cluster = start(loopback(3));
     let config = cluster.config_path();
     let config = config.to_str().unwrap();
@@ -108,7 +108,7 @@ fn a_client_reads_its_writes_and_a_dead_group_is_an_error() {
     assert_eq!(client(&["get", "bytes"]).stdout, b"\xff\0\n");
     assert_eq!(stdout(&client(&["delete", "k"])), "1\n");
     assert_eq!(stdout(&client(&["delete", "k"])), "0\n");
-    // More than one datagram holds.
+    // This value exceeds a datagram.
     let long = "x".repeat(100_000);
     assert_eq!(stdout(&client(&["put", "long", &long])), "OK\n");
     assert_eq!(stdout(&client(&["get", "long"])), long);
@@ -125,15 +125,15 @@ fn a_client_reads_its_writes_and_a_dead_group_is_an_error() {
     assert_eq!(output.status.code(), Some(1));
     assert!(stderr(&output).contains("nothing was applied"), "{}", stderr(&output));
     let since = Instant::now();
-    let silent = run(&["client", "--config", config, "status", "--timeout-ms", "2500"]);
-    assert_eq!(silent.status.code(), Some(1));
+    let timed_out = run(&["client", "--config", config, "status", "--timeout-ms", "2500"]);
+    assert_eq!(timed_out.status.code(), Some(1));
     assert!(since.elapsed() >= Duration::from_millis(2500), "{:?}", since.elapsed());
 }
 
-/// On the host, the addresses of virtual hosts may be somebody else's. So this host is one without any network.
+/// The virtual hosts' addresses may exist on the real network, so the commands run in an empty network namespace.
 #[test]
-fn a_group_on_virtual_hosts_is_reached_from_there_alone() {
-    if !privileged("a_group_on_virtual_hosts_is_reached_from_there_alone") {
+fn virtual_cluster_needs_its_namespace() {
+    if !privileged("virtual_cluster_needs_its_namespace") {
         return;
     }
     let temp = tempfile::tempdir().unwrap();
@@ -141,7 +141,7 @@ fn a_group_on_virtual_hosts_is_reached_from_there_alone() {
     let (host, cluster) = (NetNs::new().unwrap(), start(spec));
     let (config, netns) = (cluster.config_path(), cluster.client_netns().unwrap());
     let [config, netns] = [&config, &netns].map(|path| path.to_str().unwrap());
-    let client = |more: &[&str]| run(&[&["client", "--config", config, "put", "k", "v"], more].concat());
+    let client = |flags: &[&str]| run(&[&["client", "--config", config, "put", "k", "v"], flags].concat());
     let refusal = || host.run(|| stderr(&client(&[]))).unwrap();
     assert!(refusal().contains(&format!("--netns {netns}")), "{}", refusal());
     for command in [&["stop", "--id", "0"][..], &["backup", "f"]] {
@@ -156,7 +156,7 @@ fn a_group_on_virtual_hosts_is_reached_from_there_alone() {
 }
 
 #[test]
-fn a_cluster_that_is_dropped_leaves_no_process() {
+fn dropped_cluster_leaves_no_process() {
     let cluster = start(loopback(5));
     let pids: Vec<u32> = (0..5).map(|id| cluster.pid(id).unwrap()).collect();
     let directory = cluster.config_path();
@@ -167,7 +167,7 @@ fn a_cluster_that_is_dropped_leaves_no_process() {
 }
 
 #[test]
-fn a_replica_that_cannot_start_says_why() {
+fn failed_replica_start_reports_reason() {
     let mut spec = loopback(1);
     spec.backend = paxos_demo::cli::BackendChoice::Ebpf;
     let error = match paxos_demo::cluster::Cluster::start(spec, &paxos_demo::stop::Stop::default()) {
@@ -178,9 +178,9 @@ fn a_replica_that_cannot_start_says_why() {
 }
 
 #[test]
-fn the_ready_file_follows_the_replicas() {
+fn ready_file_tracks_replicas() {
     let temp = tempfile::tempdir().unwrap();
-    let (cluster, file) = Guard::cluster(&[], temp.path());
+    let (cluster, file) = Supervisor::cluster(&[], temp.path());
     let read = || -> Option<ReadyFile> {
         Some(serde_json::from_str(&std::fs::read_to_string(&file).ok()?).unwrap())
     };
@@ -189,9 +189,11 @@ fn the_ready_file_follows_the_replicas() {
     let mut client = crate::common::Redis::connect(ready.replicas[1].resp.parse().unwrap());
     assert_eq!(client.call(&["SET", "k", "v"]), "+OK");
 
-    let victim = ready.replicas[2].pid.expect("it serves");
+    let victim = ready.replicas[2].pid.expect("the replica is running");
     signal(victim, libc::SIGKILL);
-    wait_for("news of the dead replica", || read().filter(|ready| ready.replicas[2].pid.is_none()));
+    wait_for("the ready file to show the dead replica", || {
+        read().filter(|ready| ready.replicas[2].pid.is_none())
+    });
     assert_eq!(client.call(&["GET", "k"]), "v", "two of three go on");
 
     let pid = cluster.0.id();
@@ -208,19 +210,19 @@ fn the_ready_file_follows_the_replicas() {
 }
 
 #[test]
-fn a_dead_replica_is_started_again_if_asked_for() {
+fn supervisor_restarts_dead_replica() {
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("data");
-    let more = ["--restart-after-ms", "1", "--data-dir", data.to_str().unwrap()];
-    let (cluster, file) = Guard::cluster(&more, temp.path());
+    let flags = ["--restart-after-ms", "1", "--data-dir", data.to_str().unwrap()];
+    let (cluster, file) = Supervisor::cluster(&flags, temp.path());
     let ready: ReadyFile = wait_for("the ready file", || {
         Some(serde_json::from_str(&std::fs::read_to_string(&file).ok()?).unwrap())
     });
     let log = data.join("replica-1.log");
     let length = std::fs::metadata(&log).unwrap().len();
     signal(ready.replicas[1].pid.unwrap(), libc::SIGKILL);
-    // Whether it has rejoined yet or not, it says that it was started.
-    wait_for("its next life", || (std::fs::metadata(&log).unwrap().len() > length).then_some(()));
+    // The new process logs its start before it rejoins.
+    wait_for("the restart", || (std::fs::metadata(&log).unwrap().len() > length).then_some(()));
     let mut client = crate::common::Redis::connect(ready.replicas[0].resp.parse().unwrap());
     assert_eq!(client.call(&["SET", "k", "v"]), "+OK");
     signal(cluster.0.id(), libc::SIGTERM);
@@ -228,15 +230,15 @@ fn a_dead_replica_is_started_again_if_asked_for() {
     assert!(data.join("cluster.toml").exists(), "a directory that was given stays");
 }
 
-/// What its operator wrote into cluster.toml outlives starts, those that come to nothing, too.
+/// Edits to cluster.toml survive later starts, including failed ones.
 #[test]
-fn a_group_keeps_its_settings_and_says_who_stays_down() {
+fn cluster_keeps_edited_config_and_reports_stopped_replica() {
     let temp = tempfile::tempdir().unwrap();
-    let [data, said] = ["data", "said"].map(|name| temp.path().join(name));
+    let [data, log] = ["data", "said"].map(|name| temp.path().join(name));
     let file = data.join("cluster.toml");
     let start = |durability: &str| {
-        let more = ["--durability", durability, "--data-dir", data.to_str().unwrap()];
-        Guard::cluster_that_says(&more, temp.path(), &said)
+        let flags = ["--durability", durability, "--data-dir", data.to_str().unwrap()];
+        Supervisor::cluster_with_log(&flags, temp.path(), &log)
     };
     let (cluster, ready) = start("disk");
     wait_for("the ready file", || ready.exists().then_some(()));
@@ -258,16 +260,16 @@ fn a_group_keeps_its_settings_and_says_who_stays_down() {
     let [config, netns] = [&file, &ready.client_netns].map(|path| path.to_str().unwrap());
     let output = run(&["stop", "--id", "2", "--config", config, "--netns", netns]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-    let how = format!("cluster --rolling-restart --data-dir {}", data.display());
-    wait_for("what to do", || {
-        let said = std::fs::read_to_string(&said).unwrap();
-        (said.contains("Replica 2 stays down") && said.contains(&how)).then_some(())
+    let advice = format!("cluster --rolling-restart --data-dir {}", data.display());
+    wait_for("the advice", || {
+        let log = std::fs::read_to_string(&log).unwrap();
+        (log.contains("Replica 2 stays down") && log.contains(&advice)).then_some(())
     });
 }
 
-/// Its addresses are ports that were free once, and what its replicas have written belongs to them.
+/// The restart must reuse the randomly chosen ports, because the data directories are tied to them.
 #[test]
-fn a_group_on_the_loopback_address_is_started_again() {
+fn loopback_cluster_restarts_with_its_data() {
     let temp = tempfile::tempdir().unwrap();
     let durability = Durability::Disk;
     let spec = || Spec { durability, data_dir: Some(temp.path().to_owned()), ..loopback(3) };
@@ -275,11 +277,11 @@ fn a_group_on_the_loopback_address_is_started_again() {
     assert_eq!(start(spec()).client().unwrap().get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
 }
 
-/// The kernel's logs may be on a file system that ends with the cluster.
+/// The pinned logs may be on a BPF file system that is unmounted when the cluster ends.
 #[cfg(feature = "ebpf")]
 #[test]
-fn a_cluster_that_ends_after_its_replicas_were_killed_loses_nothing() {
-    if !privileged("a_cluster_that_ends_after_its_replicas_were_killed_loses_nothing") {
+fn pinned_logs_survive_cluster_shutdown() {
+    if !privileged("pinned_logs_survive_cluster_shutdown") {
         return;
     }
     let temp = tempfile::tempdir().unwrap();
@@ -298,13 +300,13 @@ fn a_cluster_that_ends_after_its_replicas_were_killed_loses_nothing() {
     assert_eq!(start(spec()).client().unwrap().get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
 }
 
-/// As an operator restarts a group for a new binary. What mode memory knows is in its processes alone.
+/// A manual rolling restart in `memory` mode, where only the processes hold the state.
 #[test]
-fn a_group_is_restarted_one_by_one_and_loses_nothing() {
+fn manual_rolling_restart_loses_nothing() {
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("data");
-    let more = ["--restart-after-ms", "1", "--data-dir", data.to_str().unwrap()];
-    let (cluster, file) = Guard::cluster(&more, temp.path());
+    let flags = ["--restart-after-ms", "1", "--data-dir", data.to_str().unwrap()];
+    let (cluster, file) = Supervisor::cluster(&flags, temp.path());
     let ready = || serde_json::from_str::<ReadyFile>(&std::fs::read_to_string(&file).ok()?).ok();
     let all = wait_for("the ready file", ready);
     let mut client = crate::common::Redis::connect(all.replicas[0].resp.parse().unwrap());
@@ -316,9 +318,9 @@ fn a_group_is_restarted_one_by_one_and_loses_nothing() {
     let [config, netns] = [&config, &netns].map(|path| path.to_str().unwrap());
     let status = ["client", "--config", config, "--netns", netns, "status", "--wait", "safe"];
     for replica in &all.replicas {
-        let pid = replica.pid.expect("it serves");
+        let pid = replica.pid.expect("the replica is running");
         signal(pid, libc::SIGTERM);
-        wait_for("its end", || (!alive(pid)).then_some(()));
+        wait_for("the replica to exit", || (!alive(pid)).then_some(()));
         let safe = run(&status);
         assert_eq!(safe.status.code(), Some(0), "{}{}", stdout(&safe), stderr(&safe));
     }
@@ -330,8 +332,8 @@ fn a_group_is_restarted_one_by_one_and_loses_nothing() {
 }
 
 #[test]
-fn a_group_on_ipv6_serves() {
-    if !privileged("a_group_on_ipv6_serves") {
+fn cluster_serves_over_ipv6() {
+    if !privileged("cluster_serves_over_ipv6") {
         return;
     }
     for backend in ["auto", "udp"] {
@@ -354,20 +356,20 @@ fn a_group_on_ipv6_serves() {
 #[test]
 fn killing_the_supervisor_ends_its_replicas() {
     let temp = tempfile::tempdir().unwrap();
-    let (cluster, file) = Guard::cluster(&[], temp.path());
+    let (cluster, file) = Supervisor::cluster(&[], temp.path());
     wait_for("the ready file", || file.exists().then_some(()));
     let replicas = children(cluster.0.id());
     assert_eq!(replicas.len(), 3);
     signal(cluster.0.id(), libc::SIGKILL);
     drop(cluster);
-    wait_for("the replicas' end", || replicas.iter().all(|pid| !alive(*pid)).then_some(()));
+    wait_for("the replicas to exit", || replicas.iter().all(|pid| !alive(*pid)).then_some(()));
 }
 
 #[test]
-fn a_host_knows_what_it_can_do_with_a_configuration() {
+fn check_validates_config_for_this_host() {
     let temp = tempfile::tempdir().unwrap();
     let [file, keys] = ["cluster.toml", "keys.toml"].map(|name| temp.path().join(name));
-    // An address for documentation, and no host's. Nothing is sent there.
+    // This address is reserved for documentation. Nothing is sent to it.
     let elsewhere = "203.0.113.1:7100";
     let own = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
     let is_connected = own.connect(elsewhere).is_ok();
@@ -380,10 +382,10 @@ fn a_host_knows_what_it_can_do_with_a_configuration() {
     group.key_file = Some("keys.toml".into());
     group.save(&file).unwrap();
     let check = || run(&["check", file.to_str().unwrap()]);
-    let refused = |words: &str| {
+    let refused = |expected: &str| {
         let output = check();
         assert_eq!(output.status.code(), Some(1), "{}", stdout(&output));
-        assert!(stderr(&output).contains(words), "{}", stderr(&output));
+        assert!(stderr(&output).contains(expected), "{}", stderr(&output));
     };
     refused("cannot read the key file");
     assert!(run(&["key", "new", keys.to_str().unwrap()]).status.success());
@@ -394,14 +396,14 @@ fn a_host_knows_what_it_can_do_with_a_configuration() {
     }
     let output = check();
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-    for words in [
+    for expected in [
         "(MTU",
         "203.0.113.1:7100: not local",
         "backend of `auto`: ",
         "can read it, so the replica must run as",
         "here: replica 0",
     ] {
-        assert!(stdout(&output).contains(words), "no {words} in {}", stdout(&output));
+        assert!(stdout(&output).contains(expected), "no {expected} in {}", stdout(&output));
     }
     std::fs::set_permissions(&keys, std::os::unix::fs::PermissionsExt::from_mode(0o644)).unwrap();
     refused("chmod 600");
@@ -415,7 +417,7 @@ fn a_host_knows_what_it_can_do_with_a_configuration() {
 }
 
 #[test]
-fn a_file_is_no_data_directory() {
+fn file_as_data_directory_is_rejected() {
     let temp = tempfile::tempdir().unwrap();
     let [config, file] = ["cluster.toml", "file"].map(|name| temp.path().join(name));
     let group = electrode_replica::Group::loopback(1).unwrap();
@@ -463,7 +465,7 @@ fn files_are_validated_before_the_endpoint_is_opened() {
 }
 
 #[test]
-fn a_taken_port_is_an_error_with_advice() {
+fn port_in_use_gives_advice() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     let output = run(&["cluster", "--replicas", "1", "--backend", "udp", "--resp-port", &port]);

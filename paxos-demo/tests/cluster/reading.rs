@@ -1,10 +1,10 @@
-//! Reads of real groups, with leases and without.
+//! Reads with and without leader leases.
 
 use crate::common::network::statuses;
 use crate::common::{loopback, start, without_retries};
 
 /// How many of 1000 reads the leader serves under its lease.
-fn answered_by_lease(read_leases: bool) -> u64 {
+fn lease_reads(read_leases: bool) -> u64 {
     let mut spec = without_retries(loopback(3));
     spec.read_leases = read_leases;
     let cluster = start(spec);
@@ -19,9 +19,9 @@ fn answered_by_lease(read_leases: bool) -> u64 {
 }
 
 #[test]
-fn a_leader_reads_by_itself_unless_that_is_switched_off() {
+fn leader_uses_lease_unless_disabled() {
     // Each expiry of the lease costs one read, and 500 expiries take minutes.
-    let reads = answered_by_lease(true);
+    let reads = lease_reads(true);
     assert!(reads > 500, "{reads}");
-    assert_eq!(answered_by_lease(false), 0);
+    assert_eq!(lease_reads(false), 0);
 }

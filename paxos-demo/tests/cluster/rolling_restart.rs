@@ -1,4 +1,4 @@
-//! `paxos-demo cluster --rolling-restart`: a whole group gets a new program while it serves.
+//! `paxos-demo cluster --rolling-restart`, which upgrades a cluster while it serves.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::common::{PATIENCE, StopOnDrop, free_ports, program, signal, wait_for};
+use crate::common::{StopOnDrop, TIMEOUT, free_ports, program, signal, wait_for};
 use electrode::fabric::NetNs;
 use paxos_demo::client::Client;
 use paxos_demo::cluster::ready::ReadyFile;
@@ -15,7 +15,7 @@ use paxos_demo::session::Group;
 use paxos_demo::status::RoleName;
 use tempfile::TempDir;
 
-/// A `cluster` that was started by a link to a program of its own.
+/// A `paxos-demo cluster` that was started through a symlink, which the test can replace.
 struct Site {
     temp: TempDir,
     cluster: Child,
@@ -43,14 +43,14 @@ impl Site {
         self.temp.path().join(name)
     }
 
-    /// Replaces the program by one that does this first, and then runs as before.
-    fn install(&self, first: &str) {
-        let script = format!("#!/bin/sh\n{first}\nexec {} \"$@\"\n", program().display());
+    /// Replaces the binary with a script that runs `prelude` and then the real binary.
+    fn install(&self, prelude: &str) {
+        let script = format!("#!/bin/sh\n{prelude}\nexec {} \"$@\"\n", program().display());
         let replace = "printf %s \"$2\" > \"$1.new\" && chmod 755 \"$1.new\" && mv \"$1.new\" \"$1\"";
         sh(replace, &[&self.path("program"), Path::new(&script)]);
     }
 
-    fn ask(&self) -> Command {
+    fn restart_command(&self) -> Command {
         let mut command = Command::new(program());
         command
             .args(["cluster", "--rolling-restart", "--data-dir"])
@@ -61,13 +61,13 @@ impl Site {
 
     fn client(&self) -> Client {
         let config = ClusterConfig::load(&self.ready.config).unwrap();
-        let open = || Client::open(Group::new(&config).with_timeout(PATIENCE)).unwrap();
-        // Without root the group has no network of its own.
+        let open = || Client::open(Group::new(&config).with_timeout(TIMEOUT)).unwrap();
+        // Without root, the cluster runs on loopback.
         NetNs::open(&self.ready.client_netns).and_then(|netns| netns.run(open)).unwrap_or_else(|_| open())
     }
 
     fn pids(&self) -> Vec<u32> {
-        let statuses = self.client().statuses(PATIENCE).unwrap();
+        let statuses = self.client().statuses(TIMEOUT).unwrap();
         statuses.into_iter().map(|status| status.expect("all answer").node.pid).collect()
     }
 }
@@ -79,63 +79,63 @@ impl Drop for Site {
     }
 }
 
-/// By a process of its own: a file that this one has open for writing could be inherited, and then nobody can run it.
+/// Executables are written by a child process. Another test's fork could inherit a writable descriptor and cause `ETXTBSY`.
 fn sh(script: &str, arguments: &[&Path]) {
     assert!(Command::new("sh").args(["-c", script, "sh"]).args(arguments).status().unwrap().success());
 }
 
-fn said(output: &Output) -> String {
+fn all_output(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
 }
 
-/// In durability `memory`, where the processes have everything.
+/// Uses `memory` mode, where only the processes hold the state.
 #[test]
-fn a_new_program_is_taken_and_nobody_notices() {
+fn rolling_restart_upgrades_without_downtime() {
     let site = Site::start(5);
     let mut client = site.client();
     let value = vec![7; 10_000];
     (0..200_u32).for_each(|key| client.put(&key.to_le_bytes(), &value).unwrap());
     let before = site.pids();
-    let go = site.path("go");
+    let go_file = site.path("go");
     site.install(&format!(
         "[ \"$1\" = replica ] && echo the new one\nwhile [ \"$1\" = replica ] && [ ! -e {} ]; do sleep 0.02; done",
-        go.display()
+        go_file.display()
     ));
 
-    let is_over = AtomicBool::new(false);
+    let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let end = StopOnDrop(&is_over);
+        let end = StopOnDrop(&stop);
         let writer = scope.spawn(|| {
             let mut client = site.client();
             let mut count = 0_u64;
-            while !is_over.load(Ordering::Relaxed) {
+            while !stop.load(Ordering::Relaxed) {
                 count += 1;
-                client.put(b"count", &count.to_le_bytes()).expect("it is served all the time");
+                client.put(b"count", &count.to_le_bytes()).expect("the cluster stays available");
             }
             count
         });
-        let mut restart = site.ask().stdout(Stdio::piped()).spawn().unwrap();
+        let mut restart = site.restart_command().stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(restart.stdout.take().unwrap()).lines();
         let first = lines.next().expect("progress").unwrap();
         let id = first
             .strip_prefix("Restarting replica ")
             .and_then(|rest| rest.strip_suffix(" ..."))
             .expect(&first);
-        let waits = lines.next().expect("the next one has to wait").unwrap();
-        assert_eq!(waits, format!("Waiting, because replica {id} is not ready"));
-        let second = said(&site.ask().output().unwrap());
+        let waiting = lines.next().expect("the next one has to wait").unwrap();
+        assert_eq!(waiting, format!("Waiting, because replica {id} is not ready"));
+        let second = all_output(&site.restart_command().output().unwrap());
         assert!(
             second.contains("not all replicas were restarted: another rolling restart is in progress"),
             "{second}"
         );
 
-        // One more dies, and three are left: it is started again, too.
+        // A second replica dies during the restart, and is restarted too.
         let victim = wait_for("another follower", || {
-            let mut answers = client.statuses(Duration::from_secs(1)).unwrap().into_iter().flatten();
-            answers.find(|status| status.replica.role == RoleName::Follower)
+            let mut statuses = client.statuses(Duration::from_secs(1)).unwrap().into_iter().flatten();
+            statuses.find(|status| status.replica.role == RoleName::Follower)
         });
         signal(victim.node.pid, libc::SIGKILL);
-        std::fs::write(&go, "").unwrap();
+        std::fs::write(&go_file, "").unwrap();
 
         let rest: Vec<String> = lines.map(Result::unwrap).collect();
         assert!(restart.wait().unwrap().success(), "{rest:?}");
@@ -153,43 +153,47 @@ fn a_new_program_is_taken_and_nobody_notices() {
 }
 
 #[test]
-fn a_program_that_does_not_work_ends_no_group() {
+fn broken_binary_does_not_stop_cluster() {
     let site = Site::start(3);
     let mut client = site.client();
     client.put(b"k", b"v").unwrap();
     let before = site.pids();
     site.install("exit 3");
-    let refused = site.ask().output().unwrap();
+    let refused = site.restart_command().output().unwrap();
     assert_eq!(refused.status.code(), Some(1));
-    assert!(said(&refused).contains("--version exited with exit status: 3"), "{}", said(&refused));
-    assert_eq!(site.pids(), before, "nobody was restarted for that");
+    assert!(
+        all_output(&refused).contains("--version exited with exit status: 3"),
+        "{}",
+        all_output(&refused)
+    );
+    assert_eq!(site.pids(), before, "no replica was restarted");
 
     site.install("[ \"$1\" = replica ] && echo it is broken && exit 1");
-    let broken = site.ask().output().unwrap();
+    let broken = site.restart_command().output().unwrap();
     assert_eq!(broken.status.code(), Some(1));
-    assert!(said(&broken).contains("exits repeatedly; its log:\n"), "{}", said(&broken));
-    assert!(said(&broken).contains("it is broken"), "{}", said(&broken));
+    assert!(all_output(&broken).contains("exits repeatedly; its log:\n"), "{}", all_output(&broken));
+    assert!(all_output(&broken).contains("it is broken"), "{}", all_output(&broken));
     assert_eq!(client.get(b"k").unwrap().as_deref(), Some(&b"v"[..]), "the others go on");
 
     site.install("");
-    let mended = site.ask().output().unwrap();
-    assert!(mended.status.success(), "{}", said(&mended));
+    let fixed = site.restart_command().output().unwrap();
+    assert!(fixed.status.success(), "{}", all_output(&fixed));
     assert!(site.pids().iter().all(|pid| !before.contains(pid)));
     assert_eq!(client.get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
 }
 
 #[test]
-fn who_is_not_there_is_not_waited_for() {
+fn single_replica_or_missing_cluster_is_an_error() {
     let mut site = Site::start(1);
-    let only = site.ask().output().unwrap();
-    assert_eq!(only.status.code(), Some(1));
-    assert!(said(&only).contains("it is the only replica"), "{}", said(&only));
+    let single = site.restart_command().output().unwrap();
+    assert_eq!(single.status.code(), Some(1));
+    assert!(all_output(&single).contains("it is the only replica"), "{}", all_output(&single));
     site.cluster.kill().unwrap();
-    assert!(site.path("data/rolling-restart").exists(), "it had no time to tidy up");
-    // Its descriptors are closed at the latest when it can be reaped.
-    let nobody = wait_for("its end", || {
-        let output = site.ask().output().unwrap();
-        said(&output).contains("no `paxos-demo cluster` is running").then_some(output)
+    assert!(site.path("data/rolling-restart").exists(), "the killed process left the file");
+    // The killed process may take a moment to close its descriptors.
+    let no_cluster = wait_for("the cluster to exit", || {
+        let output = site.restart_command().output().unwrap();
+        all_output(&output).contains("no `paxos-demo cluster` is running").then_some(output)
     });
-    assert_eq!(nobody.status.code(), Some(1));
+    assert_eq!(no_cluster.status.code(), Some(1));
 }

@@ -11,8 +11,8 @@ use crate::common::{privileged, program, start, wait_for, without_retries};
 const WRITES: u64 = 500;
 
 #[test]
-fn the_kernel_broadcasts_acknowledges_and_counts_every_write() {
-    if !privileged("the_kernel_broadcasts_acknowledges_and_counts_every_write") {
+fn every_write_uses_all_offloads() {
+    if !privileged("every_write_uses_all_offloads") {
         return;
     }
     let spec = Spec { program: program(), backend: BackendChoice::Ebpf, ..Spec::new(5).unwrap() };

@@ -1,10 +1,10 @@
-//! A short soak: the books of a real group balance, and a packet that is lost without a counter makes a difference.
+//! `paxos-demo soak`: the packet accounting balances in a healthy cluster and detects uncounted losses.
 #![cfg(feature = "ebpf")]
 
 use std::process;
 use std::time::Duration;
 
-use crate::common::{alive, children, patient, privileged, program, signal, wait_for};
+use crate::common::{alive, children, privileged, program, signal, wait_for, with_long_timeouts};
 use clap::Parser;
 use electrode::fabric::LinkFaults;
 use electrode::inspect::{ObjectKind, still_loaded};
@@ -15,14 +15,14 @@ use paxos_demo::cluster::{Cluster, Spec};
 use paxos_demo::measure::process_cpu;
 use paxos_demo::report::Host;
 use paxos_demo::soak;
+use paxos_demo::soak::accounting::{Equation, balance};
 use paxos_demo::soak::cut::Cut;
-use paxos_demo::soak::ledger::{Equation, balance};
-use paxos_demo::soak::leftovers::Traces;
-use paxos_demo::soak::sample::Holding;
+use paxos_demo::soak::leftovers::Resources;
+use paxos_demo::soak::sample::Usage;
 use paxos_demo::stop::Stop;
 
-/// Runs the command, which must find nothing; its report.
-fn soaked(options: &[&str]) -> serde_json::Value {
+/// Runs the command, asserts success and returns its report.
+fn run_soak(options: &[&str]) -> serde_json::Value {
     let directory = tempfile::tempdir().unwrap();
     let json = directory.path().join("soak.json");
     let output = process::Command::new(program())
@@ -39,8 +39,8 @@ fn soaked(options: &[&str]) -> serde_json::Value {
 }
 
 #[test]
-fn a_short_soak_finds_nothing() {
-    if !privileged("a_short_soak_finds_nothing") {
+fn short_soak_has_no_findings() {
+    if !privileged("short_soak_has_no_findings") {
         return;
     }
     for (options, equations) in [
@@ -48,7 +48,7 @@ fn a_short_soak_finds_nothing() {
         (&["--backend", "ebpf", "--batch", "1", "--authentication", "on", "--seconds", "2"], 3 * 6 + 5),
         (&["--backend", "udp", "--seconds", "0.1"], 3 * 2 + 5),
     ] {
-        let report = soaked(options);
+        let report = run_soak(options);
         assert_eq!(report["backend"], options[1]);
         assert_eq!(report["findings"], serde_json::json!([]));
         assert_eq!((&report["host"]["fabric"], &report["memory_judged"]), (&"bridge".into(), &false.into()));
@@ -64,11 +64,11 @@ const PREPARES: &str = "every Prepare and Commit was judged once by a follower";
 const ACKS: &str = "every ack was judged once by the leader";
 const MESSAGES: &str = "every message between members was read";
 
-/// The equations of a group whose link from one host to another lost ten Prepares or acks that no counter explains.
-fn with_a_bad_cable(backend: BackendChoice, from: usize, to: usize) -> Vec<Equation> {
+/// Returns the accounting equations after one link has silently lost at least ten Prepares or acks.
+fn equations_with_lossy_link(backend: BackendChoice, from: usize, to: usize) -> Vec<Equation> {
     let stop = Stop::default();
     // After a view change, the link would carry other kinds of packets.
-    let spec = patient(Spec { backend, program: program(), ..Spec::new(3).unwrap() });
+    let spec = with_long_timeouts(Spec { backend, program: program(), ..Spec::new(3).unwrap() });
     let mut cluster = soak::start(spec, &stop).unwrap();
     let faults = cluster.fabric().unwrap().faults().unwrap();
     let before = Cut::take(&cluster, &stop).unwrap();
@@ -90,57 +90,57 @@ fn with_a_bad_cable(backend: BackendChoice, from: usize, to: usize) -> Vec<Equat
     panic!("the link lost too few packets");
 }
 
-fn wrong(equations: &[Equation]) -> Vec<&str> {
+fn violated(equations: &[Equation]) -> Vec<&str> {
     equations.iter().filter(|equation| !equation.holds).map(|equation| equation.name.as_str()).collect()
 }
 
 #[test]
-fn a_packet_that_nobody_counted_is_found() {
-    if !privileged("a_packet_that_nobody_counted_is_found") {
+fn uncounted_packet_loss_is_detected() {
+    if !privileged("uncounted_packet_loss_is_detected") {
         return;
     }
     for backend in [BackendChoice::Ebpf, BackendChoice::Udp] {
-        // What else is lost on the cable may be a message between members, and then that is named as well.
-        let equations = with_a_bad_cable(backend, 0, 1);
-        let found = wrong(&equations);
+        // The link may also lose other messages, so further equations may fail.
+        let equations = equations_with_lossy_link(backend, 0, 1);
+        let found = violated(&equations);
         assert!(found.contains(&PREPARES) && !found.contains(&ACKS), "{backend}: {found:?}");
-        let equations = with_a_bad_cable(backend, 2, 0);
-        let found = wrong(&equations);
+        let equations = equations_with_lossy_link(backend, 2, 0);
+        let found = violated(&equations);
         assert!(found.contains(&ACKS) && !found.contains(&PREPARES), "{backend}: {found:?}");
     }
 }
 
-/// A group after its load.
+/// A cluster whose soak load has ended.
 struct Soaked {
     cluster: Cluster,
     before: Cut,
     loaded: soak::Loaded,
-    about: (String, Host),
+    environment: (String, Host),
     args: SoakArgs,
 }
 
 impl Soaked {
-    /// For so many seconds, or until what is done `meanwhile` to the last replica ends it.
-    fn of(seconds: f64, meanwhile: impl FnOnce(u32) + Send) -> Self {
+    /// Runs the load for `seconds`, or until a replica dies. `meanwhile` runs concurrently with the last replica's PID.
+    fn run(seconds: f64, meanwhile: impl FnOnce(u32) + Send) -> Self {
         let line = format!("paxos-demo soak --replicas 3 --clients 4 --backend udp --seconds {seconds}");
         let Command::Soak(args) = Cli::parse_from(line.split_whitespace()).command else { panic!() };
         let stop = Stop::default();
         let spec = Spec { program: program(), ..soak::spec(&args).unwrap() };
         let mut cluster = soak::start(spec, &stop).unwrap();
-        let about = soak::backend(&cluster, BackendChoice::Udp).unwrap();
+        let environment = soak::backend(&cluster, BackendChoice::Udp).unwrap();
         let before = Cut::take(&cluster, &stop).unwrap();
         let (pid, length) = (cluster.pid(2).unwrap(), Duration::from_secs_f64(args.seconds));
         let loaded = std::thread::scope(|scope| {
             scope.spawn(move || meanwhile(pid));
             soak::load(&mut cluster, args.clients, length, &stop, &mut Progress::new(1)).unwrap()
         });
-        Self { cluster, before, loaded, about, args }
+        Self { cluster, before, loaded, environment, args }
     }
 
-    /// The report, which must say that the last replica is dead.
+    /// Returns the report, and asserts that it names the dead replica.
     fn report(self) -> soak::SoakReport {
-        let Self { cluster, before, loaded, about, args } = self;
-        let report = soak::close(cluster, &before, loaded, about, &args, &Stop::default()).unwrap();
+        let Self { cluster, before, loaded, environment, args } = self;
+        let report = soak::close(cluster, &before, loaded, environment, &args, &Stop::default()).unwrap();
         let dead = "cannot complete the packet accounting: replica 2 exited with signal: 9";
         assert!(report.findings.iter().any(|text| text.starts_with(dead)), "{report:?}");
         report
@@ -148,25 +148,25 @@ impl Soaked {
 }
 
 #[test]
-fn samples_are_kept_when_the_books_cannot_be_closed() {
-    if !privileged("samples_are_kept_when_the_books_cannot_be_closed") {
+fn samples_are_kept_when_accounting_fails() {
+    if !privileged("samples_are_kept_when_accounting_fails") {
         return;
     }
-    let mut soaked = Soaked::of(0.2, |_| {});
+    let mut soaked = Soaked::run(0.2, |_| {});
     signal(soaked.cluster.pid(2).unwrap(), libc::SIGKILL);
-    wait_for("the replica's end", || soaked.cluster.has_ended(2).then_some(()));
+    wait_for("the replica to exit", || soaked.cluster.has_ended(2).then_some(()));
     assert!(soaked.report().held.iter().all(|held| !held.is_empty()));
 }
 
 #[test]
-fn samples_are_kept_when_a_replica_dies_under_load() {
-    if !privileged("samples_are_kept_when_a_replica_dies_under_load") {
+fn samples_are_kept_when_replica_dies_under_load() {
+    if !privileged("samples_are_kept_when_replica_dies_under_load") {
         return;
     }
-    // How soon the first sample is taken is the machine's affair: the replica lives for longer from time to time.
-    // It dies between two samples, which are a second apart.
+    // A busy machine can delay the first sample, so retry with later kills. Each kill falls between two
+    // samples, which are one second apart.
     for seconds in [2.5, 4.5, 8.5, 16.5, 32.5] {
-        let soaked = Soaked::of(600.0, move |pid| {
+        let soaked = Soaked::run(600.0, move |pid| {
             std::thread::sleep(Duration::from_secs_f64(seconds));
             signal(pid, libc::SIGKILL);
         });
@@ -180,12 +180,12 @@ fn samples_are_kept_when_a_replica_dies_under_load() {
 }
 
 #[test]
-fn an_interrupted_soak_leaves_nothing_and_says_so() {
-    if !privileged("an_interrupted_soak_leaves_nothing_and_says_so") {
+fn interrupted_soak_cleans_up() {
+    if !privileged("interrupted_soak_cleans_up") {
         return;
     }
-    // While it starts, and when a replica has worked for a while.
-    for worked in [Duration::ZERO, Duration::from_millis(by_tier(300, 700))] {
+    // Interrupt it during startup and under load.
+    for cpu_time in [Duration::ZERO, Duration::from_millis(by_tier(300, 700))] {
         let temp = tempfile::tempdir().unwrap();
         let json = temp.path().join("soak.json");
         let soak = process::Command::new(program())
@@ -196,21 +196,25 @@ fn an_interrupted_soak_leaves_nothing_and_says_so() {
             .stderr(process::Stdio::piped())
             .spawn()
             .unwrap();
-        let replicas = wait_for("work", || {
+        let replicas = wait_for("busy replicas", || {
             let replicas = children(soak.id());
-            let busy = |pid: &u32| process_cpu(*pid).is_ok_and(|cpu| cpu.total() >= worked);
+            let busy = |pid: &u32| process_cpu(*pid).is_ok_and(|cpu| cpu.total() >= cpu_time);
             (replicas.len() == 3 && replicas.iter().all(busy)).then_some(replicas)
         });
-        let held: Vec<_> = replicas.iter().filter_map(|pid| Holding::read(*pid).ok()).collect();
-        assert!(worked.is_zero() || held.iter().all(|held| !held.maps.is_empty()), "{held:?}");
+        let held: Vec<_> = replicas.iter().filter_map(|pid| Usage::read(*pid).ok()).collect();
+        assert!(cpu_time.is_zero() || held.iter().all(|held| !held.maps.is_empty()), "{held:?}");
         signal(soak.id(), libc::SIGINT);
         let output = soak.wait_with_output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(1), "{said}");
-        assert!(said.contains("interrupted; all temporary resources were removed"), "{said}");
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{error}");
+        assert!(error.contains("interrupted; all temporary resources were removed"), "{error}");
         assert!(replicas.iter().all(|pid| !alive(*pid)));
-        assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 0, "files, and no report of a part");
-        wait_for("the end of their maps", || {
+        assert_eq!(
+            std::fs::read_dir(temp.path()).unwrap().count(),
+            0,
+            "no files and no partial report are left"
+        );
+        wait_for("the maps to be freed", || {
             let maps = held.iter().flat_map(|held| held.maps.iter().copied());
             still_loaded(ObjectKind::Map, maps).unwrap().is_empty().then_some(())
         });
@@ -218,17 +222,17 @@ fn an_interrupted_soak_leaves_nothing_and_says_so() {
 }
 
 #[test]
-fn what_a_group_leaves_would_be_named() {
-    if !privileged("what_a_group_leaves_would_be_named") {
+fn leftover_resources_are_detected() {
+    if !privileged("leftover_resources_are_detected") {
         return;
     }
     let spec = Spec { backend: BackendChoice::Ebpf, program: program(), ..Spec::new(3).unwrap() };
     let cluster = soak::start(spec, &Stop::default()).unwrap();
-    let held: Vec<_> = (0..3).map(|id| Holding::read(cluster.pid(id).unwrap()).unwrap()).collect();
+    let held: Vec<_> = (0..3).map(|id| Usage::read(cluster.pid(id).unwrap()).unwrap()).collect();
     for held in &held {
         assert!(!held.maps.is_empty() && !held.programs.is_empty() && held.descriptors > 3, "{held:?}");
     }
-    let traces = Traces::of(&cluster, held.iter()).unwrap();
+    let traces = Resources::of(&cluster, held.iter()).unwrap();
     let left = traces.left_now().unwrap();
     for what in ["process", "directory", "namespace", "BPF program", "BPF map", "BPF link"] {
         assert!(left.iter().any(|text| text.contains(what)), "{what}: {left:?}");

@@ -1,4 +1,4 @@
-//! `paxos-demo stop`: what it refuses, and whom it never signals.
+//! `paxos-demo stop`: the safe-to-stop check and PID verification.
 
 use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::net::{TcpStream, UdpSocket};
@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::common::{PATIENCE, alive, loopback, privileged, program, signal, start, wait_for};
+use crate::common::{TIMEOUT, alive, loopback, privileged, program, signal, start, wait_for};
 use electrode::fabric::{Fabric, FabricConfig};
 use electrode::types::{ReplicaSet, View};
 use electrode::wire::Origin;
@@ -18,17 +18,17 @@ use paxos_demo::session::Group;
 use paxos_demo::stop::Stop;
 use zerocopy::IntoBytes;
 
-/// The exit code, and all that it said.
-fn stop(config: &Path, id: usize, more: &[&str]) -> (Option<i32>, String) {
+/// Returns the exit code and the combined stdout and stderr.
+fn stop(config: &Path, id: usize, flags: &[&str]) -> (Option<i32>, String) {
     let mut command = Command::new(program());
-    command.arg("stop").arg("--config").arg(config).args(["--id", &id.to_string()]).args(more);
+    command.arg("stop").arg("--config").arg(config).args(["--id", &id.to_string()]).args(flags);
     let output = command.stdin(Stdio::null()).output().unwrap();
-    let said = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap()).concat();
-    (output.status.code(), said)
+    let text = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap()).concat();
+    (output.status.code(), text)
 }
 
-/// Answers in the name of replica 0, and says that it is process `pid`, until the command has ended.
-fn pretend(
+/// Answers status requests as replica 0 with the given `pid` while `command` runs. Expects it to fail, and returns its output.
+fn with_fake_replica(
     socket: UdpSocket,
     config: &Path,
     pid: u32,
@@ -39,7 +39,7 @@ fn pretend(
         Origin { group: config.group, config_hash: config.wire_hash(), sender: None, incarnation: 0 };
     let group = Group::new(&config);
     socket.set_read_timeout(Some(Duration::from_millis(10))).unwrap();
-    let (code, said) = std::thread::scope(|scope| {
+    let (code, text) = std::thread::scope(|scope| {
         let command = scope.spawn(command);
         let mut buffer = [0; 2048];
         while !command.is_finished() {
@@ -60,11 +60,11 @@ fn pretend(
         }
         command.join().unwrap()
     });
-    assert_eq!(code, Some(1), "{said}");
-    said
+    assert_eq!(code, Some(1), "{text}");
+    text
 }
 
-/// Somebody else's process.
+/// An unrelated process. Dropping it asserts that it was not killed.
 struct Bystander(Child);
 
 impl Bystander {
@@ -82,95 +82,96 @@ impl Drop for Bystander {
     }
 }
 
-/// Whoever waits for the moment has it, though one replica is silent; whoever asks how the group is hears of that one.
+/// `--wait safe` succeeds, whereas a plain `status` fails because of the unreachable replica.
 #[test]
-fn of_five_one_may_be_stopped_while_another_is_away() {
+fn one_of_five_is_safe_to_stop_while_another_is_down() {
     let mut cluster = start(loopback(5));
     cluster.client().unwrap().put(b"k", b"v").unwrap();
     cluster.kill(4).unwrap();
-    let status = |more: &[&str]| {
+    let status = |flags: &[&str]| {
         let mut command = Command::new(program());
-        command.args(["client", "status"]).args(more).arg("--config").arg(cluster.config_path());
+        command.args(["client", "status"]).args(flags).arg("--config").arg(cluster.config_path());
         command.output().unwrap().status.code()
     };
     assert_eq!((status(&[]), status(&["--wait", "safe"])), (Some(1), Some(0)));
 }
 
 #[test]
-fn memory_that_nobody_else_has_is_not_stopped_but_by_force() {
+fn stop_that_loses_data_needs_force() {
     let mut cluster = start(loopback(3));
     let config = cluster.config_path();
     cluster.client().unwrap().put(b"k", b"v").unwrap();
-    let (code, said) = stop(&config, 0, &[]);
-    assert_eq!((code, said.as_str()), (Some(0), "Replica 0 has stopped.\n"));
+    let (code, text) = stop(&config, 0, &[]);
+    assert_eq!((code, text.as_str()), (Some(0), "Replica 0 has stopped.\n"));
     assert!(cluster.has_ended(0));
     assert_eq!(cluster.client().unwrap().get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
 
-    let (code, said) = stop(&config, 1, &[]);
-    assert_eq!(code, Some(1), "{said}");
+    let (code, text) = stop(&config, 1, &[]);
+    assert_eq!(code, Some(1), "{text}");
     assert!(
-        said.contains("would lose data, because replica 0 does not respond") && said.contains("--force"),
-        "{said}"
+        text.contains("would lose data, because replica 0 does not respond") && text.contains("--force"),
+        "{text}"
     );
     assert!(!cluster.has_ended(1));
-    let (code, said) = stop(&config, 1, &["--force"]);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, text) = stop(&config, 1, &["--force"]);
+    assert_eq!(code, Some(0), "{text}");
     assert!(
-        cluster.has_ended(1) && said.contains("The group is unavailable until replica 1 is back"),
-        "{said}"
+        cluster.has_ended(1) && text.contains("The group is unavailable until replica 1 is back"),
+        "{text}"
     );
 
-    let (code, said) = stop(&config, 1, &[]);
-    assert!(code == Some(1) && said.contains("replica 1 does not respond at 127.0.0.1:"), "{said}");
-    let (code, said) = stop(&config, 3, &[]);
-    assert!(code == Some(1) && said.contains("lists replicas 0 to 2"), "{said}");
+    let (code, text) = stop(&config, 1, &[]);
+    assert!(code == Some(1) && text.contains("replica 1 does not respond at 127.0.0.1:"), "{text}");
+    let (code, text) = stop(&config, 3, &[]);
+    assert!(code == Some(1) && text.contains("lists replicas 0 to 2"), "{text}");
 }
 
-/// Whether it ever goes on nobody can tell, so it is named at once and left alone. What it was asked before it does later.
+/// `stop` reports an unresponsive replica at once. A pending SIGTERM takes effect when the process continues.
 #[test]
-fn a_replica_that_hangs_is_not_waited_for() {
+fn hung_replica_is_reported() {
     let mut cluster = start(loopback(3));
     let (config, pid) = (cluster.config_path(), cluster.pid(0).unwrap());
     signal(pid, libc::SIGSTOP);
-    for more in [&[][..], &["--force"]] {
-        let (code, said) = stop(&config, 0, more);
+    for flags in [&[][..], &["--force"]] {
+        let (code, text) = stop(&config, 0, flags);
         assert!(
             code == Some(1)
-                && said.contains("replica 0 does not respond")
-                && said.contains("it is down, hangs"),
-            "{said}"
+                && text.contains("replica 0 does not respond")
+                && text.contains("it is down, hangs"),
+            "{text}"
         );
     }
     signal(pid, libc::SIGTERM);
     signal(pid, libc::SIGCONT);
-    wait_for("its end", || cluster.has_ended(0).then_some(()));
+    wait_for("the replica to exit", || cluster.has_ended(0).then_some(()));
 }
 
-/// Another one may leave at the same time.
+/// A pending shutdown must be cancellable, because another replica may stop at the same time.
 #[test]
-fn a_stop_that_would_lose_data_is_taken_back() {
+fn delayed_shutdown_can_be_cancelled() {
     let mut cluster = start(loopback(3));
     cluster.client().unwrap().put(b"k", b"v").unwrap();
     cluster.kill(0).unwrap();
     let pid = cluster.pid(1).unwrap();
     signal(pid, libc::SIGTERM);
-    let says = |cluster: &Cluster, what: &str| cluster.log_tail(1).unwrap().contains(what).then_some(());
-    wait_for("the reason", || says(&cluster, "delaying shutdown because replica 0 does not respond"));
+    let has_logged =
+        |cluster: &Cluster, what: &str| cluster.log_tail(1).unwrap().contains(what).then_some(());
+    wait_for("the reason", || has_logged(&cluster, "delaying shutdown because replica 0 does not respond"));
     signal(pid, libc::SIGURG);
-    wait_for("the end of that", || says(&cluster, "not stopping"));
+    wait_for("the cancellation", || has_logged(&cluster, "not stopping"));
     cluster.restart(0).unwrap();
-    cluster.await_ready(PATIENCE, &Stop::default()).unwrap();
+    cluster.await_ready(TIMEOUT, &Stop::default()).unwrap();
     assert_eq!(cluster.client().unwrap().get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
     assert_eq!(stop(&cluster.config_path(), 1, &[]).0, Some(0));
 }
 
 #[test]
-fn of_two_that_are_stopped_at_once_one_stays() {
+fn only_one_of_two_concurrent_stops_succeeds() {
     let mut cluster = start(loopback(3));
     let config = cluster.config_path();
     cluster.client().unwrap().put(b"k", b"v").unwrap();
     for _ in 0..by_tier(1, 3) {
-        let said = std::thread::scope(|scope| {
+        let results = std::thread::scope(|scope| {
             [1, 2]
                 .map(|id| {
                     scope.spawn({
@@ -180,33 +181,33 @@ fn of_two_that_are_stopped_at_once_one_stays() {
                 })
                 .map(|s| s.join().unwrap())
         });
-        let stopped = said.iter().filter(|(code, _)| *code == Some(0)).count();
-        assert_eq!(stopped, 1, "{said:?}");
+        let stopped = results.iter().filter(|(code, _)| *code == Some(0)).count();
+        assert_eq!(stopped, 1, "{results:?}");
         assert_eq!(cluster.client().unwrap().get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
-        let gone = if said[0].0 == Some(0) { 1 } else { 2 };
+        let gone = if results[0].0 == Some(0) { 1 } else { 2 };
         assert!(cluster.has_ended(gone));
-        // It is over, and has to be known to be.
+        // `Cluster` restarts only replicas that it has killed.
         cluster.kill(gone).unwrap();
         cluster.restart(gone).unwrap();
-        cluster.await_ready(PATIENCE, &Stop::default()).unwrap();
+        cluster.await_ready(TIMEOUT, &Stop::default()).unwrap();
     }
 }
 
 #[test]
-fn what_is_on_disk_is_not_lost_by_any_stop() {
+fn disk_mode_allows_any_stop() {
     let mut spec = loopback(3);
     spec.durability = Durability::Disk;
     let mut cluster = start(spec);
-    for (id, waits) in [(2, false), (1, true), (0, true)] {
-        let (code, said) = stop(&cluster.config_path(), id, &[]);
-        assert_eq!((code, said.contains("The group is unavailable")), (Some(0), waits), "{said}");
+    for (id, unavailable) in [(2, false), (1, true), (0, true)] {
+        let (code, text) = stop(&cluster.config_path(), id, &[]);
+        assert_eq!((code, text.contains("The group is unavailable")), (Some(0), unavailable), "{text}");
         assert!(cluster.has_ended(id));
     }
 }
 
-/// As if the replica ran on another host, or its number had been given away.
+/// Simulates a replica on another host, or a reused PID.
 #[test]
-fn a_process_without_the_address_is_left_alone() {
+fn unrelated_process_is_not_signalled() {
     let temp = tempfile::tempdir().unwrap();
     let config = temp.path().join("cluster.toml");
     let socket = || {
@@ -215,18 +216,18 @@ fn a_process_without_the_address_is_left_alone() {
         socket
     };
     let bystander = Bystander::new();
-    let said = pretend(socket(), &config, bystander.0.id(), || stop(&config, 0, &["--force"]));
-    assert!(said.contains("does not run here") && said.contains("on the replica's host"), "{said}");
-    let said = pretend(socket(), &config, u32::MAX, || stop(&config, 0, &["--force"]));
-    assert!(said.contains("does not run here"), "{said}");
-    // This process has the address, and is a program of its own.
-    let said = pretend(socket(), &config, std::process::id(), || stop(&config, 0, &["--force"]));
-    assert!(said.contains("not `paxos-demo replica`"), "{said}");
+    let text = with_fake_replica(socket(), &config, bystander.0.id(), || stop(&config, 0, &["--force"]));
+    assert!(text.contains("does not run here") && text.contains("on the replica's host"), "{text}");
+    let text = with_fake_replica(socket(), &config, u32::MAX, || stop(&config, 0, &["--force"]));
+    assert!(text.contains("does not run here"), "{text}");
+    // The test process owns the socket, but is not a replica.
+    let text = with_fake_replica(socket(), &config, std::process::id(), || stop(&config, 0, &["--force"]));
+    assert!(text.contains("not `paxos-demo replica`"), "{text}");
 }
 
 #[test]
-fn a_replica_with_the_same_address_in_another_network_is_left_alone() {
-    if !privileged("a_replica_with_the_same_address_in_another_network_is_left_alone") {
+fn replica_in_another_namespace_is_not_signalled() {
+    if !privileged("replica_in_another_namespace_is_not_signalled") {
         return;
     }
     let mut spec = loopback(3);
@@ -238,26 +239,26 @@ fn a_replica_with_the_same_address_in_another_network_is_left_alone() {
     let socket = host.run(|| UdpSocket::bind(cluster.config().replicas[0])).unwrap().unwrap();
     let pid = cluster.pid(0).unwrap();
     let outside = fabric.host(1).netns().path();
-    let said = pretend(socket, &config, pid, || {
+    let text = with_fake_replica(socket, &config, pid, || {
         stop(&config, 0, &["--force", "--netns", outside.to_str().unwrap()])
     });
-    assert!(said.contains("does not run here") && alive(pid), "{said}");
+    assert!(text.contains("does not run here") && alive(pid), "{text}");
 
     let own = cluster.client_netns().unwrap();
-    let (code, said) = stop(&config, 0, &["--netns", own.to_str().unwrap()]);
-    assert_eq!(code, Some(0), "{said}");
+    let (code, text) = stop(&config, 0, &["--netns", own.to_str().unwrap()]);
+    assert_eq!(code, Some(0), "{text}");
     assert!(cluster.has_ended(0));
 }
 
-/// Or a client that asks another replica again would have it done twice.
+/// Otherwise a client that retries at another replica would execute it twice.
 #[test]
-fn what_a_redis_client_gets_no_answer_to_was_not_executed() {
+fn unanswered_redis_request_is_not_executed_on_shutdown() {
     let mut spec = loopback(3);
     spec.resp_port = Some(crate::common::free_ports(3));
     let mut cluster = start(spec);
     let mut client = cluster.client().unwrap();
     for id in [1, 0, 2, 1] {
-        let address = cluster.resp_address(id).expect("asked for");
+        let address = cluster.resp_address(id).expect("the spec has a Redis port");
         let keys: Vec<String> =
             (0..8).map(|number| format!("{}-{number}", cluster.pid(id).unwrap())).collect();
         let count = |key: &String| {
@@ -286,6 +287,6 @@ fn what_a_redis_client_gets_no_answer_to_was_not_executed() {
             );
         }
         cluster.restart(id).unwrap();
-        cluster.await_ready(PATIENCE, &Stop::default()).unwrap();
+        cluster.await_ready(TIMEOUT, &Stop::default()).unwrap();
     }
 }

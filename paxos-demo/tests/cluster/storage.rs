@@ -1,7 +1,6 @@
-//! The storage on a real file system: processes that are killed, a disk that is full.
+//! Storage on a real file system, with killed processes and a full disk.
 //!
-//! Both need a process of their own, which is this test program once more, running one of the tests that are
-//! otherwise ignored.
+//! Each test runs this test binary again as a child process, with one of the ignored `child_` tests.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -16,13 +15,13 @@ use paxos_demo::storage::{Opened, StorageError, open};
 const DIRECTORY: &str = "ELECTRODE_TEST_STORAGE";
 const KILLS: usize = 20;
 
-/// The batch with this op, the same in every life.
+/// Returns a deterministic batch for `op`.
 fn batch(op: u64) -> LogEntry {
     let payload: Vec<u8> = op.to_le_bytes().into_iter().cycle().take(op as usize % 3000).collect();
     LogEntry { view: View(op / 100), first: OpNumber(op), last: OpNumber(op), payload: payload.into() }
 }
 
-/// The snapshot at this op.
+/// Returns a deterministic snapshot for `op`.
 fn state_at(op: u64) -> Bytes {
     Bytes::from(format!("all up to {op} ").repeat(1000))
 }
@@ -31,8 +30,8 @@ fn open_at(dir: &Path) -> Result<Opened, StorageError> {
     open(dir, Durability::Disk, ReplicaId(0), 7, true)
 }
 
-/// Checks every byte of what was found; its last op.
-fn end_of(opened: &Opened) -> u64 {
+/// Verifies the recovered snapshot and log, and returns the last op.
+fn verify(opened: &Opened) -> u64 {
     let base = opened.snapshot.as_ref().map_or(0, |(op, _)| op.0);
     if let Some((op, bytes)) = &opened.snapshot {
         assert_eq!(*bytes, state_at(op.0));
@@ -43,7 +42,7 @@ fn end_of(opened: &Opened) -> u64 {
     base + opened.log.len() as u64
 }
 
-/// A process that runs the ignored test `name` in `dir`.
+/// Spawns a process that runs the ignored test `name` in `dir`.
 fn child(mut command: Command, name: &str, dir: &Path) -> Child {
     command
         .args(electrode_testkit::only(&format!("storage::{name}")))
@@ -59,8 +58,8 @@ fn this_program() -> PathBuf {
     std::env::current_exe().expect("this program has a path")
 }
 
-/// Says something to the parent: written at once, whatever the harness does with standard output.
-fn say(line: std::fmt::Arguments) {
+/// Writes a line to the parent, bypassing the test harness's output capture.
+fn report(line: std::fmt::Arguments) {
     writeln!(std::io::stdout(), "{line}").expect("the parent listens");
 }
 
@@ -74,7 +73,7 @@ pub fn unpadded(segment: &[u8]) -> &[u8] {
 fn child_appends_until_it_is_killed() {
     let dir = PathBuf::from(std::env::var_os(DIRECTORY).expect("started by its parent"));
     let mut opened = open_at(&dir).unwrap();
-    let mut end = end_of(&opened);
+    let mut end = verify(&opened);
     let mut view = opened.persisted.view.0;
     loop {
         for _ in 0..fastrand::u32(1..60) {
@@ -82,13 +81,13 @@ fn child_appends_until_it_is_killed() {
             opened.storage.append(&batch(end)).unwrap();
         }
         let progress = opened.storage.poll().unwrap();
-        say(format_args!("DURABLE {} {}", progress.durable, progress.snapshot));
+        report(format_args!("DURABLE {} {}", progress.durable, progress.snapshot));
         let durable = progress.durable.0;
         match fastrand::u8(..30) {
             0 => {
                 view += 1;
                 opened.storage.save_state(View(view), View(view - 1)).unwrap();
-                say(format_args!("VIEW {view}"));
+                report(format_args!("VIEW {view}"));
             }
             1 => {
                 let keep = fastrand::u64(durable.max(20) - 20..=durable);
@@ -97,7 +96,7 @@ fn child_appends_until_it_is_killed() {
                 end = durable + 5;
                 let entries: Vec<_> = (begin + 1..=end).map(batch).collect();
                 opened.storage.install(View(0), OpNumber(keep), snapshot, &entries).unwrap();
-                say(format_args!("DURABLE {end} 0"));
+                report(format_args!("DURABLE {end} 0"));
             }
             2 | 3 if durable > 0 => opened.storage.snapshot(progress.durable, state_at(durable)).unwrap(),
             _ => {}
@@ -106,20 +105,20 @@ fn child_appends_until_it_is_killed() {
 }
 
 #[test]
-fn what_was_said_to_be_on_disk_survives_a_kill() {
+fn durable_ops_survive_kill() {
     let dir = tempfile::tempdir().unwrap();
     let (mut durable, mut snapshot, mut view, mut incarnation) = (0, 0, 0, 0);
     for kill in 0..KILLS {
         let mut child = child(Command::new(this_program()), "child_appends_until_it_is_killed", dir.path());
         let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
         let mut left = fastrand::usize(1..150);
-        // What it said before it died counts, also what was read later.
+        // Keep reading after the kill, because every line that the child wrote is a promise.
         for line in lines.map_while(Result::ok) {
             let words: Vec<&str> = line.split(' ').collect();
             match words[..] {
-                ["DURABLE", op, of_snapshot] => {
+                ["DURABLE", op, snapshot_op] => {
                     durable = op.parse().unwrap();
-                    snapshot = snapshot.max(of_snapshot.parse().unwrap());
+                    snapshot = snapshot.max(snapshot_op.parse().unwrap());
                 }
                 ["VIEW", number] => view = number.parse().unwrap(),
                 _ => continue,
@@ -130,9 +129,9 @@ fn what_was_said_to_be_on_disk_survives_a_kill() {
             }
         }
         assert!(!child.wait().unwrap().success(), "it was killed");
-        assert_eq!(left, 0, "and not before it had said enough");
+        assert_eq!(left, 0, "the child exited early");
         let opened = open_at(dir.path()).unwrap();
-        let end = end_of(&opened);
+        let end = verify(&opened);
         assert!(end >= durable, "kill {kill}: {durable} was on disk, {end} is found");
         assert!(opened.snapshot.map_or(0, |(op, _)| op.0) >= snapshot);
         assert!(opened.persisted.view >= View(view), "a view is forgotten");
@@ -165,19 +164,19 @@ fn child_fills_the_disk() {
         assert!(opened.storage.poll().is_err() && opened.storage.save_state(View(1), View(1)).is_err());
     }
     drop(opened);
-    // Still full: it does not start, and spoils nothing.
+    // While the disk is full, opening fails without damaging anything.
     let error = open_at(&data).err().expect("there is no room to start");
     assert!(error.to_string().contains("is the disk full"), "{error}");
     std::fs::remove_file(dir.join("other")).unwrap();
     let opened = open_at(&data).unwrap();
-    let end = end_of(&opened);
+    let end = verify(&opened);
     assert!(end >= durable.0, "{durable} was on disk, {end} is found");
-    say(format_args!("FULL"));
+    report(format_args!("FULL"));
 }
 
 #[test]
-fn a_full_disk_stops_the_replica_and_loses_nothing() {
-    if !crate::common::privileged("a_full_disk_stops_the_replica_and_loses_nothing") {
+fn full_disk_fails_storage_without_data_loss() {
+    if !crate::common::privileged("full_disk_fails_storage_without_data_loss") {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -190,7 +189,7 @@ fn a_full_disk_stops_the_replica_and_loses_nothing() {
         .arg(this_program());
     let child = child(command, "child_fills_the_disk", dir.path());
     let output = child.wait_with_output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && said.contains("FULL"), "{said}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && stdout.contains("FULL"), "{stdout}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "the file system was its own");
 }

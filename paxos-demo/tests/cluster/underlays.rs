@@ -1,11 +1,12 @@
-//! Whole groups on the kinds of interface that hosts have their address on, and with IPsec: under load, with a leader that dies. A
-//! kernel without one of them says so; `scripts/kernels` has some with all of them.
+//! Load and failover on macvlan, ipvlan, VLAN and bond interfaces, and with IPsec. A test prints a note if
+//! the kernel lacks its feature. `scripts/kernels` runs kernels that have them all.
 #![cfg(feature = "ebpf")]
 
 use crate::common::network::{
-    count, ip, is_each, leader, of_any_interface, statuses, try_ip, under_load, work,
+    count, covers_most_writes, interface_detecting_program, ip, leader, statuses, try_ip, under_load,
+    write_and_verify,
 };
-use crate::common::{PATIENCE, privileged, start, wait_for};
+use crate::common::{TIMEOUT, privileged, start, wait_for};
 use paxos_demo::cli::BackendChoice;
 use paxos_demo::cluster::{Cluster, Spec};
 use paxos_demo::status::RoleName;
@@ -16,14 +17,14 @@ const MEMBERS: usize = 3;
 fn group() -> (tempfile::TempDir, Cluster) {
     let temp = tempfile::tempdir().unwrap();
     let mut spec = Spec::new(MEMBERS).unwrap();
-    (spec.program, spec.backend) = (of_any_interface(temp.path()), BackendChoice::Ebpf);
+    (spec.program, spec.backend) = (interface_detecting_program(temp.path()), BackendChoice::Ebpf);
     let cluster = start(spec);
-    work(&cluster, &mut cluster.client().unwrap(), 1);
+    write_and_verify(&cluster, &mut cluster.client().unwrap(), 1);
     (temp, cluster)
 }
 
-/// Somebody writes while the leader is killed and comes back.
-fn survives_its_leader(cluster: &mut Cluster) {
+/// Kills and restarts the leader under load.
+fn fail_over_under_load(cluster: &mut Cluster) {
     under_load(cluster.client().unwrap(), || {
         let dead = leader(cluster);
         cluster.kill(dead).unwrap();
@@ -32,31 +33,31 @@ fn survives_its_leader(cluster: &mut Cluster) {
             all.iter().flatten().any(|status| status.replica.role == RoleName::Leader).then_some(())
         });
         cluster.restart(dead).unwrap();
-        cluster.await_ready(PATIENCE, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
+        cluster.await_ready(TIMEOUT, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
     });
 }
 
-/// Kernels copy each write and acknowledge it, if not at once.
-fn takes_the_fast_path(cluster: &Cluster) {
+/// Waits until writes are broadcast and acknowledged in the kernel.
+fn wait_for_fast_path(cluster: &Cluster) {
     let mut client = cluster.client().unwrap();
     let copies = || statuses(cluster).iter().map(|status| count(status, "clone_sent")).sum::<u64>();
     wait_for("the fast path", || {
         let before = copies();
-        let acks = work(cluster, &mut client, 2);
-        (is_each(acks) && is_each(copies() - before)).then_some(())
+        let acks = write_and_verify(cluster, &mut client, 2);
+        (covers_most_writes(acks) && covers_most_writes(copies() - before)).then_some(())
     });
 }
 
-/// While the group serves, all hosts' addresses go from `eth0` to `upper`, made as these lines say.
-fn goes_to(test: &str, made: &[&str]) {
+/// Creates the interface `upper` with the given `ip` commands, and moves every host's address to it while the group runs.
+fn move_to_interface(test: &str, ip_commands: &[&str]) {
     if !privileged(test) {
         return;
     }
     let (_temp, mut cluster) = group();
-    // The last one is the clients'.
+    // The last host runs the clients.
     for host in 0..=MEMBERS {
         let addr = cluster.fabric().unwrap().host(host).addr();
-        for line in made {
+        for line in ip_commands {
             if let Err(error) = try_ip(&cluster, host, line) {
                 assert_eq!(host, 0, "{line}: {error}");
                 return println!("this kernel has no `{line}`: {error}");
@@ -72,46 +73,46 @@ fn goes_to(test: &str, made: &[&str]) {
         ip(&cluster, host, "neigh flush all");
     }
     if electrode::probe::kernel_version().is_none_or(|version| version < electrode::probe::TCX) {
-        // There programs go to another interface with their replica.
+        // Without tcx, the programs move to another interface only on restart.
         for id in 0..MEMBERS {
             cluster.kill(id).unwrap();
             cluster.restart(id).unwrap();
-            cluster.await_ready(PATIENCE, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
+            cluster.await_ready(TIMEOUT, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
         }
     }
-    takes_the_fast_path(&cluster);
-    survives_its_leader(&mut cluster);
-    takes_the_fast_path(&cluster);
+    wait_for_fast_path(&cluster);
+    fail_over_under_load(&mut cluster);
+    wait_for_fast_path(&cluster);
 }
 
 #[test]
-fn a_group_on_macvlans() {
-    goes_to("a_group_on_macvlans", &["link add upper link eth0 type macvlan mode bridge"]);
+fn runs_on_macvlan() {
+    move_to_interface("a_group_on_macvlans", &["link add upper link eth0 type macvlan mode bridge"]);
 }
 
 #[test]
-fn a_group_on_ipvlans() {
-    goes_to("a_group_on_ipvlans", &["link add upper link eth0 type ipvlan mode l2"]);
+fn runs_on_ipvlan() {
+    move_to_interface("a_group_on_ipvlans", &["link add upper link eth0 type ipvlan mode l2"]);
 }
 
 #[test]
-fn a_group_on_a_vlan() {
-    goes_to("a_group_on_a_vlan", &["link add upper link eth0 type vlan id 7"]);
+fn runs_on_vlan() {
+    move_to_interface("runs_on_vlan", &["link add upper link eth0 type vlan id 7"]);
 }
 
 #[test]
-fn a_group_on_bonds() {
+fn runs_on_bond() {
     let bond = [
         "link add upper type bond mode active-backup miimon 10",
         "link set eth0 down",
         "link set eth0 master upper",
     ];
-    goes_to("a_group_on_bonds", &bond);
+    move_to_interface("a_group_on_bonds", &bond);
 }
 
-/// Two of the three encrypt what they say to each other; the third one's copies are made by the program.
+/// Two of the three members use IPsec between them. The third must stay on the fast path.
 #[test]
-fn a_group_with_ipsec() {
+fn runs_with_ipsec() {
     if !privileged("a_group_with_ipsec") {
         return;
     }
@@ -119,8 +120,9 @@ fn a_group_with_ipsec() {
     let first = leader(&cluster);
     let hosts = [first, (first + 1) % MEMBERS];
     let addrs = hosts.map(|host| cluster.config().replicas[host].ip());
-    let ways = [(1, addrs), (2, [addrs[1], addrs[0]])];
-    for (host, spi) in hosts.into_iter().flat_map(|host| ways.map(|way| (host, way))) {
+    let associations = [(1, addrs), (2, [addrs[1], addrs[0]])];
+    for (host, spi) in hosts.into_iter().flat_map(|host| associations.map(|association| (host, association)))
+    {
         let (spi, [from, to]) = spi;
         let key = format!("0x{}", "0123456789abcdef".repeat(2) + "01234567");
         let state = format!("xfrm state add src {from} dst {to} proto esp spi {spi} mode transport");
@@ -135,20 +137,20 @@ fn a_group_with_ipsec() {
         }
     }
     let acked = |cluster: &Cluster, host: usize| count(&statuses(cluster)[host], "tx_ack");
-    let in_clear = (first + 2) % MEMBERS;
-    let before = acked(&cluster, in_clear);
-    work(&cluster, &mut cluster.client().unwrap(), 2);
+    let without_ipsec = (first + 2) % MEMBERS;
+    let before = acked(&cluster, without_ipsec);
+    write_and_verify(&cluster, &mut cluster.client().unwrap(), 2);
     assert!(
-        acked(&cluster, in_clear) >= before + u64::from(crate::common::network::KEYS),
-        "its copies are as fast as ever"
+        acked(&cluster, without_ipsec) >= before + u64::from(crate::common::network::KEYS),
+        "the member without IPsec stays on the fast path"
     );
-    survives_its_leader(&mut cluster);
-    work(&cluster, &mut cluster.client().unwrap(), 3);
+    fail_over_under_load(&mut cluster);
+    write_and_verify(&cluster, &mut cluster.client().unwrap(), 3);
 }
 
 #[test]
-fn a_state_is_paced_by_an_fq_that_is_there() {
-    if !privileged("a_state_is_paced_by_an_fq_that_is_there") {
+fn state_transfer_is_paced_by_fq() {
+    if !privileged("state_transfer_is_paced_by_fq") {
         return;
     }
     let (_temp, mut cluster) = group();
@@ -159,11 +161,11 @@ fn a_state_is_paced_by_an_fq_that_is_there() {
     let has_fq = (0..MEMBERS).all(add_fq);
     let mut client = cluster.client().unwrap();
     (0..200u8).for_each(|key| client.put(&[key], &[key; 10_000]).unwrap());
-    let lost = (leader(&cluster) + 1) % MEMBERS;
+    let follower = (leader(&cluster) + 1) % MEMBERS;
     under_load(client, || {
-        cluster.kill(lost).unwrap();
-        cluster.restart(lost).unwrap();
-        cluster.await_ready(PATIENCE, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
+        cluster.kill(follower).unwrap();
+        cluster.restart(follower).unwrap();
+        cluster.await_ready(TIMEOUT, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
     });
     let log = |id| {
         std::fs::read_to_string(cluster.config_path().with_file_name(format!("replica-{id}.log"))).unwrap()

@@ -1,4 +1,4 @@
-//! Who votes changes while the group serves: three become five, and then other three.
+//! Adding, promoting, demoting and removing members under load.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::common::{
-    KillOnDrop, PATIENCE, StopOnDrop, privileged, program, run, signal, start, stderr, stdout, wait_for,
+    KillOnDrop, StopOnDrop, TIMEOUT, privileged, program, run, signal, start, stderr, stdout, wait_for,
     write_until,
 };
 use paxos_demo::cli::BackendChoice;
@@ -16,7 +16,7 @@ use paxos_demo::config::Durability;
 use paxos_demo::session::Group;
 use paxos_demo::status::RoleName;
 
-/// `paxos-demo member ...` on the host of replica 0.
+/// Runs `paxos-demo member` on the host of replica 0.
 struct Operator {
     config: PathBuf,
     netns: PathBuf,
@@ -28,20 +28,19 @@ impl Operator {
         Self { config: cluster.config_path(), netns }
     }
 
-    /// What it printed, or why it failed.
-    fn asks(&self, request: &[&str]) -> Result<String, String> {
+    /// Returns stdout on success and stderr on failure.
+    fn try_run(&self, request: &[&str]) -> Result<String, String> {
         let (config, netns) = (self.config.to_str().unwrap(), self.netns.to_str().unwrap());
         let output = run(&[&["member", "--config", config, "--netns", netns], request].concat());
         if output.status.success() { Ok(stdout(&output)) } else { Err(stderr(&output)) }
     }
 
-    fn does(&self, request: &[&str]) -> String {
-        self.asks(request).unwrap_or_else(|error| panic!("{request:?}: {error}"))
+    fn run(&self, request: &[&str]) -> String {
+        self.try_run(request).unwrap_or_else(|error| panic!("{request:?}: {error}"))
     }
 
-    /// Indexes of those that vote.
     fn voters(&self) -> Vec<usize> {
-        let list = self.does(&["list"]);
+        let list = self.run(&["list"]);
         list.lines().enumerate().filter(|(_, line)| line.contains(": voter")).map(|(id, _)| id).collect()
     }
 }
@@ -68,22 +67,22 @@ fn voters_change_under_writes(backend: BackendChoice, durability: Durability) {
         let stop_writing = StopOnDrop(stop);
         let client = cluster.client().unwrap();
         let writer = scope.spawn(move || write_until(stop, client));
-        operator.does(&["add", "3", "--dry-run"]);
+        operator.run(&["add", "3", "--dry-run"]);
         assert_eq!(operator.voters(), [0, 1, 2]);
-        operator.does(&["add", "3"]);
-        operator.does(&["add", "4"]);
+        operator.run(&["add", "3"]);
+        operator.run(&["add", "4"]);
         assert_eq!(operator.voters(), [0, 1, 2, 3, 4]);
-        // The first leader among them; to repeat it changes nothing.
-        operator.does(&["remove", "0"]);
-        operator.does(&["remove", "0"]);
-        operator.does(&["remove", "1"]);
+        // Replica 0 is the initial leader. Demoting it twice is idempotent.
+        operator.run(&["remove", "0"]);
+        operator.run(&["remove", "0"]);
+        operator.run(&["remove", "1"]);
         assert_eq!(operator.voters(), [2, 3, 4]);
-        assert!(operator.asks(&["add", "5"]).unwrap_err().contains("there is no replica 5"));
+        assert!(operator.try_run(&["add", "5"]).unwrap_err().contains("there is no replica 5"));
         drop(stop_writing);
         writer.join().expect("no request failed")
     });
 
-    // Those that have no vote any more are not missed, nor is one of the others.
+    // The group tolerates the loss of both learners and one voter.
     for id in [0, 1] {
         cluster.kill(id).unwrap();
     }
@@ -94,15 +93,15 @@ fn voters_change_under_writes(backend: BackendChoice, durability: Durability) {
     for key in 0..written {
         assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&b"written"[..]), "{key}");
     }
-    // With two of three away nobody is served.
+    // Demoting a second voter would leave no quorum.
     let second = wait_for("the next leader", || leader(&cluster).filter(|id| *id != first));
-    let refused = operator.asks(&["remove", &second.to_string()]).unwrap_err();
+    let refused = operator.try_run(&["remove", &second.to_string()]).unwrap_err();
     assert!(refused.contains("bring one back first"), "{refused}");
     cluster.restart(first).unwrap();
-    wait_for("it to vote again", || {
-        let statuses = cluster.statuses(PATIENCE.min(Duration::from_millis(500))).unwrap();
-        let back = statuses[first].as_ref()?;
-        (back.replica.role == RoleName::Follower && !back.replica.observes).then_some(())
+    wait_for("the restarted voter", || {
+        let statuses = cluster.statuses(TIMEOUT.min(Duration::from_millis(500))).unwrap();
+        let restarted = statuses[first].as_ref()?;
+        (restarted.replica.role == RoleName::Follower && !restarted.replica.observes).then_some(())
     });
     cluster.kill(second).unwrap();
     client.put(b"last", b"written").unwrap();
@@ -117,28 +116,28 @@ fn voters_change_over_udp() {
 
 #[cfg(feature = "ebpf")]
 #[test]
-fn voters_change_on_the_fast_path() {
-    if privileged("voters_change_on_the_fast_path") {
+fn voters_change_over_ebpf() {
+    if privileged("voters_change_over_ebpf") {
         voters_change_under_writes(BackendChoice::Ebpf, Durability::Memory);
     }
 }
 
-/// By cluster.toml and SIGHUP. Two of which nobody knew take the group over, and no replica is started again.
-fn strangers_take_over(founders: usize, backend: BackendChoice, durability: Durability) {
-    let mut spec = Spec::new(founders).unwrap();
+/// Two members are added through cluster.toml and SIGHUP, and replace all initial voters without a restart.
+fn new_members_replace_voters(initial: usize, backend: BackendChoice, durability: Durability) {
+    let mut spec = Spec::new(initial).unwrap();
     (spec.program, spec.backend, spec.durability, spec.authenticated) =
         (program(), backend, durability, true);
     let mut cluster = start(spec);
     let operator = Operator::of(&cluster);
     let (file, mut config) = (cluster.config_path(), cluster.config().clone());
-    // The last host, which is the clients'. Two members on one host have no fast path.
-    let host = cluster.fabric().expect("virtual hosts").host(founders);
+    // Both run on the clients' host. They use UDP, because members that share a host have no fast path.
+    let host = cluster.fabric().expect("virtual hosts").host(initial);
     config.replicas.extend([7300, 7301].map(|port| std::net::SocketAddr::new(host.addr(), port)));
     config.observers = 2;
     config.save(&file).unwrap();
     let [writer, mut client] =
         [(); 2].map(|()| Client::over(cluster.client_socket().unwrap(), Group::new(&config)));
-    let new = [founders, founders + 1].map(|id| id.to_string());
+    let new = [initial, initial + 1].map(|id| id.to_string());
     let newcomers = new.each_ref().map(|id| {
         let mut command = Command::new(program());
         command.args(["replica", "--id", id, "--bootstrap", "--backend", "udp", "--config"]).arg(&file);
@@ -153,40 +152,44 @@ fn strangers_take_over(founders: usize, backend: BackendChoice, durability: Dura
     let written = std::thread::scope(|scope| {
         let stop_writing = StopOnDrop(stop);
         let writer = scope.spawn(move || write_until(stop, writer));
-        for id in 0..founders {
-            let refused = operator.asks(&["add", &new[0]]).unwrap_err();
+        for id in 0..initial {
+            let refused = operator.try_run(&["add", &new[0]]).unwrap_err();
             assert!(refused.contains("ADDRESS"), "replica {id} has not read the file: {refused}");
             signal(cluster.pid(id).unwrap(), libc::SIGHUP);
         }
         for id in &new {
-            wait_for("its vote", || operator.asks(&["add", id, "--timeout-s", "30"]).ok());
+            wait_for("the promotion", || operator.try_run(&["add", id, "--timeout-s", "30"]).ok());
         }
         if backend == BackendChoice::Ebpf {
-            let counted = |name: &str| {
-                let statuses = cluster.statuses(PATIENCE).unwrap();
+            let total = |name: &str| {
+                let statuses = cluster.statuses(TIMEOUT).unwrap();
                 statuses.iter().flatten().filter_map(|status| status.node.verdicts.get(name)).sum::<u64>()
             };
-            wait_for("the kernel's copies for them", || {
-                (counted("clone_sent") > founders as u64 * counted("carrier")).then_some(())
+            wait_for("kernel broadcasts to the new members", || {
+                (total("clone_sent") > initial as u64 * total("carrier")).then_some(())
             });
         }
-        if founders == 1 {
-            // It began alone, and is needed now while another one is away.
+        if initial == 1 {
+            // Replica 0 started as the only voter, but must now delay its shutdown while another voter is down.
             signal(newcomers[1].0.id(), libc::SIGSTOP);
-            for (sent, said) in [(libc::SIGTERM, "delaying shutdown"), (libc::SIGURG, "not stopping")] {
-                signal(cluster.pid(0).unwrap(), sent);
+            for (signal_number, expected) in
+                [(libc::SIGTERM, "delaying shutdown"), (libc::SIGURG, "not stopping")]
+            {
+                signal(cluster.pid(0).unwrap(), signal_number);
                 let log = file.with_file_name("replica-0.log");
-                wait_for(said, || std::fs::read_to_string(&log).unwrap().contains(said).then_some(()));
+                wait_for(expected, || {
+                    std::fs::read_to_string(&log).unwrap().contains(expected).then_some(())
+                });
             }
             signal(newcomers[1].0.id(), libc::SIGCONT);
         }
-        for id in 0..founders {
-            wait_for("the end of its vote", || operator.asks(&["remove", &id.to_string()]).ok());
+        for id in 0..initial {
+            wait_for("the demotion", || operator.try_run(&["remove", &id.to_string()]).ok());
         }
         drop(stop_writing);
         writer.join().expect("no request failed")
     });
-    (0..founders).for_each(|id| cluster.kill(id).unwrap());
+    (0..initial).for_each(|id| cluster.kill(id).unwrap());
     client.put(b"last", b"written").unwrap();
     for key in 0..written {
         assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&b"written"[..]), "{key}");
@@ -194,19 +197,19 @@ fn strangers_take_over(founders: usize, backend: BackendChoice, durability: Dura
 }
 
 #[test]
-fn strangers_take_over_by_udp() {
-    if privileged("strangers_take_over_by_udp") {
-        strangers_take_over(3, BackendChoice::Udp, Durability::Disk);
+fn new_members_replace_voters_over_udp() {
+    if privileged("new_members_replace_voters_over_udp") {
+        new_members_replace_voters(3, BackendChoice::Udp, Durability::Disk);
     }
 }
 
 #[cfg(feature = "ebpf")]
 #[test]
-fn strangers_take_over_on_the_fast_path() {
-    if privileged("strangers_take_over_on_the_fast_path") {
+fn new_members_replace_voters_over_ebpf() {
+    if privileged("new_members_replace_voters_over_ebpf") {
         [1, 3]
             .into_iter()
-            .for_each(|founders| strangers_take_over(founders, BackendChoice::Ebpf, Durability::Memory));
+            .for_each(|initial| new_members_replace_voters(initial, BackendChoice::Ebpf, Durability::Memory));
     }
 }
 
@@ -217,15 +220,15 @@ fn removed_member_gets_no_traffic(backend: BackendChoice, durability: Durability
     let mut cluster = start(spec);
     let (operator, mut client) = (Operator::of(&cluster), cluster.client().unwrap());
     client.put(b"key", b"before").unwrap();
-    operator.does(&["upgrade"]);
-    operator.does(&["forget", "3", "--dry-run"]);
+    operator.run(&["upgrade"]);
+    operator.run(&["forget", "3", "--dry-run"]);
     assert_eq!(operator.voters(), [0, 1, 2, 3]);
-    assert_eq!(operator.does(&["forget", "3"]), "Replica 3 is removed for good.\n");
+    assert_eq!(operator.run(&["forget", "3"]), "Replica 3 is removed for good.\n");
     wait_for("the removed member to stop", || cluster.has_ended(3).then_some(()));
     assert!(cluster.log_tail(3).unwrap().contains("removed from the group for good"));
-    assert_eq!(operator.does(&["remove", "3"]), "Replica 3 is removed for good.\n");
-    assert!(operator.does(&["list"]).ends_with(": removed\n"));
-    assert!(operator.asks(&["add", "3"]).unwrap_err().contains("use a new ID"));
+    assert_eq!(operator.run(&["remove", "3"]), "Replica 3 is removed for good.\n");
+    assert!(operator.run(&["list"]).ends_with(": removed\n"));
+    assert!(operator.try_run(&["add", "3"]).unwrap_err().contains("use a new ID"));
     wait_for("all members to apply the removal", || {
         (0..3)
             .all(|id| cluster.log_tail(id).unwrap().contains("replica 3 was removed for good"))

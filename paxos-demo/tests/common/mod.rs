@@ -1,4 +1,4 @@
-//! What tests of whole clusters share: the replicas are processes of the program under test.
+//! Helpers for tests that run clusters of `paxos-demo` processes.
 #![allow(dead_code, unused_imports)]
 
 pub mod network;
@@ -23,13 +23,13 @@ use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 pub use self::privileged::privileged;
 
 /// Long enough for a machine that is busy with other tests.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn program() -> PathBuf {
     PathBuf::from(env!("CARGO_BIN_EXE_paxos-demo"))
 }
 
-/// Runs the program under test to its end.
+/// Runs `paxos-demo` and waits for it to exit.
 pub fn run(arguments: &[&str]) -> Output {
     Command::new(program()).args(arguments).stdin(Stdio::null()).output().unwrap()
 }
@@ -42,7 +42,7 @@ pub fn stdout(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// A specification whose replicas run the program under test over kernel UDP on loopback.
+/// Returns the spec of a cluster that uses kernel UDP on loopback.
 pub fn loopback(replicas: usize) -> Spec {
     let mut spec = Spec::new(replicas).unwrap();
     spec.program = program();
@@ -51,24 +51,24 @@ pub fn loopback(replicas: usize) -> Spec {
     spec
 }
 
-/// Raises the timeouts so that a busy machine neither ends a view nor fails a request.
-pub fn patient(mut spec: Spec) -> Spec {
+/// Raises the timeouts so that a busy machine causes neither a view change nor a failed request.
+pub fn with_long_timeouts(mut spec: Spec) -> Spec {
     spec.timeouts.leader_timeout_ms = 60_000;
     spec.timeouts.request_timeout_ms = 120_000;
     spec
 }
 
-/// Like [`patient`], and clients do not resend, so that a test can count requests. The network must lose nothing.
+/// Like [`with_long_timeouts`], and clients do not resend, so that a test can count requests. The network must lose nothing.
 pub fn without_retries(mut spec: Spec) -> Spec {
     spec.timeouts.client_retry_ms = 60_000;
-    patient(spec)
+    with_long_timeouts(spec)
 }
 
 pub fn start(spec: Spec) -> Cluster {
     Cluster::start(spec, &Stop::default()).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// The first of `count` consecutive TCP ports that are free now, and reserved against other tests until this process ends.
+/// Returns the first of `count` consecutive free TCP ports, and reserves them against other tests until this process exits.
 pub fn free_ports(count: u16) -> u16 {
     // An abstract Unix socket holds the reservation. Binding the port itself would not do: a child that another test
     // forks would keep it bound until it calls `exec`.
@@ -86,18 +86,18 @@ pub fn free_ports(count: u16) -> u16 {
     panic!("no {count} free ports in a row");
 }
 
-pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+pub fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
-        assert!(start.elapsed() < PATIENCE, "still waiting for {what}");
+        assert!(start.elapsed() < TIMEOUT, "still waiting for {what}");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
-/// Ends the threads that look at it, also if the test fails: a scope waits for them.
+/// Sets a stop flag on drop, so that scoped threads end even if the test panics.
 pub struct StopOnDrop<'a>(pub &'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -106,7 +106,7 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// A process that ends with its test.
+/// A child process that is killed on drop.
 pub struct KillOnDrop(pub std::process::Child);
 
 impl Drop for KillOnDrop {
@@ -121,7 +121,7 @@ pub fn throttle() {
     std::thread::sleep(by_tier(Duration::from_millis(1), Duration::ZERO));
 }
 
-/// Writes numbers, each as a key, until it is told to stop; how many. No write may fail.
+/// Writes the keys 0, 1, 2 and so on until `stop` is set, and returns their number. Panics if a write fails.
 pub fn write_until(stop: &AtomicBool, mut client: Client) -> u32 {
     let mut written = 0_u32;
     while !stop.load(Ordering::Relaxed) {
@@ -138,7 +138,7 @@ pub fn alive(pid: u32) -> bool {
 
 /// Signals a process that the test started and has not reaped.
 pub fn signal(pid: u32, signal: i32) {
-    // SAFETY: takes numbers only.
+    // SAFETY: `kill` takes no pointers.
     assert_eq!(unsafe { libc::kill(pid as i32, signal) }, 0);
 }
 
@@ -149,13 +149,13 @@ pub fn pause(pid: u32) {
     waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED).unwrap();
 }
 
-/// Processes whose parent is `pid`.
+/// Returns the child processes of `pid`.
 pub fn children(pid: u32) -> Vec<u32> {
     let listed = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
     listed.split_whitespace().map(|word| word.parse().unwrap()).collect()
 }
 
-/// A Redis client that shows bytes as they are.
+/// A minimal Redis client that returns raw replies.
 pub struct Redis {
     stream: BufReader<TcpStream>,
 }
@@ -163,7 +163,7 @@ pub struct Redis {
 impl Redis {
     pub fn connect(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self { stream: BufReader::new(stream) }
     }
 
@@ -171,7 +171,7 @@ impl Redis {
         self.stream.get_mut().write_all(bytes).unwrap();
     }
 
-    /// One reply; a bulk string with its length line cut off, nil as `(nil)`.
+    /// Reads one reply. A bulk string is returned without its length line, and nil as `(nil)`.
     pub fn reply(&mut self) -> String {
         let mut line = String::new();
         self.stream.read_line(&mut line).unwrap();

@@ -1,4 +1,4 @@
-//! The networks of virtual hosts, and whether a group goes on there.
+//! Helpers that reconfigure the networks of virtual hosts and check that a cluster keeps serving.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,17 +9,17 @@ use paxos_demo::cluster::Cluster;
 use paxos_demo::node::NodeStatus;
 use paxos_demo::status::RoleName;
 
-use super::{PATIENCE, StopOnDrop, program, throttle, wait_for};
+use super::{StopOnDrop, TIMEOUT, program, throttle, wait_for};
 
-/// Written by each [`work`].
+/// The number of keys that [`write_and_verify`] writes.
 pub const KEYS: u32 = 200;
 
-/// Does something to the network of a virtual host.
+/// Runs `ip` on a virtual host.
 pub fn ip(cluster: &Cluster, host: usize, arguments: &str) {
     try_ip(cluster, host, arguments).unwrap_or_else(|error| panic!("ip {arguments}: {error}"));
 }
 
-/// The same, which this kernel may not be able to do.
+/// Runs an `ip` command that the kernel may not support.
 pub fn try_ip(cluster: &Cluster, host: usize, arguments: &str) -> Result<(), String> {
     let output = command(cluster, host, "ip").args(arguments.split(' ')).output().unwrap();
     if output.status.success() {
@@ -29,7 +29,7 @@ pub fn try_ip(cluster: &Cluster, host: usize, arguments: &str) -> Result<(), Str
     }
 }
 
-/// Changes the filters of a virtual host.
+/// Runs `nft` on a virtual host.
 pub fn nft(cluster: &Cluster, host: usize, rules: &str) {
     assert!(command(cluster, host, "nft").arg(rules).status().unwrap().success(), "{rules}");
 }
@@ -38,8 +38,8 @@ fn command(cluster: &Cluster, host: usize, program: &str) -> Command {
     cluster.fabric().expect("virtual hosts").host(host).netns().command(program)
 }
 
-/// Who asks for eBPF has a group whose members look for their interface themselves: `Cluster` names one.
-pub fn of_any_interface(directory: &Path) -> PathBuf {
+/// Writes a wrapper script that drops the `--interface` option of `Cluster`, so that members detect their interface.
+pub fn interface_detecting_program(directory: &Path) -> PathBuf {
     let path = directory.join("any-interface");
     let script = "#!/bin/sh\nfor word; do shift; [ \"$word\" = --interface ] || [ \"$before\" = --interface ] || set -- \"$@\" \"$word\"; \
                   before=$word; done\n";
@@ -49,27 +49,26 @@ pub fn of_any_interface(directory: &Path) -> PathBuf {
 }
 
 pub fn statuses(cluster: &Cluster) -> Vec<NodeStatus> {
-    wait_for("all to answer", || cluster.statuses(PATIENCE).unwrap().into_iter().collect())
+    wait_for("all to answer", || cluster.statuses(TIMEOUT).unwrap().into_iter().collect())
 }
 
 pub fn leader(cluster: &Cluster) -> usize {
-    let leads = |status: &NodeStatus| status.replica.role == RoleName::Leader;
-    wait_for("a leader", || statuses(cluster).iter().position(leads))
+    let is_leader = |status: &NodeStatus| status.replica.role == RoleName::Leader;
+    wait_for("a leader", || statuses(cluster).iter().position(is_leader))
 }
 
 pub fn count(status: &NodeStatus, name: &str) -> u64 {
-    let of = |counts: &std::collections::BTreeMap<String, u64>| counts.get(name).copied();
-    of(&status.node.verdicts).or_else(|| of(&status.node.endpoint)).unwrap_or(0)
+    let lookup = |counts: &std::collections::BTreeMap<String, u64>| counts.get(name).copied();
+    lookup(&status.node.verdicts).or_else(|| lookup(&status.node.endpoint)).unwrap_or(0)
 }
 
-/// Whether the kernel did it for each write, but for those that were lost while the way changed: both followers acknowledge
-/// each, which were copied to both.
-pub fn is_each(count: u64) -> bool {
+/// Returns whether a count of kernel acks or copies is close to two per write. A few are lost while the path changes.
+pub fn covers_most_writes(count: u64) -> bool {
     count > u64::from(KEYS) * 3 / 2
 }
 
-/// Writes values as long as a datagram holds, and reads them again. How often kernels acknowledged meanwhile.
-pub fn work(cluster: &Cluster, client: &mut Client, round: u8) -> u64 {
+/// Writes and reads back values that fill a datagram. Returns the number of kernel acks during that time.
+pub fn write_and_verify(cluster: &Cluster, client: &mut Client, round: u8) -> u64 {
     let before = statuses(cluster);
     for key in 0..KEYS {
         client.put(&key.to_le_bytes(), &[round; 1290]).unwrap();
@@ -85,8 +84,7 @@ pub fn work(cluster: &Cluster, client: &mut Client, round: u8) -> u64 {
     acks(&after).saturating_sub(acks(&before))
 }
 
-/// Somebody writes, short and long values in turn, while `change` happens to the group, and goes on after it. No write fails, and none
-/// is lost.
+/// Writes short and long values before, during and after `change`, and asserts that no write fails or is lost.
 pub fn under_load<T>(mut client: Client, change: impl FnOnce() -> T) -> T {
     let value = |key: u64| [key as u8; 1290][..if key.is_multiple_of(2) { 8 } else { 1290 }].to_vec();
     let (stop, written) = (AtomicBool::new(false), AtomicU64::new(0));
@@ -101,16 +99,16 @@ pub fn under_load<T>(mut client: Client, change: impl FnOnce() -> T) -> T {
             }
             client
         });
-        let goes_on = || {
+        let wait_for_writes = || {
             let before = written.load(Ordering::Relaxed);
             wait_for("writes to go on", || {
                 assert!(!writer.is_finished(), "a write failed");
                 (written.load(Ordering::Relaxed) >= before + 100).then_some(())
             });
         };
-        goes_on();
+        wait_for_writes();
         let result = change();
-        goes_on();
+        wait_for_writes();
         drop(stop_writing);
         (result, writer.join().unwrap())
     });
@@ -121,8 +119,8 @@ pub fn under_load<T>(mut client: Client, change: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Waits until a replica's log has these words.
-pub fn hear(cluster: &Cluster, id: usize, words: &str) {
+/// Waits until a replica's log contains `text`.
+pub fn wait_for_log(cluster: &Cluster, id: usize, text: &str) {
     let log = cluster.config_path().with_file_name(format!("replica-{id}.log"));
-    wait_for(words, || std::fs::read_to_string(&log).unwrap().contains(words).then_some(()));
+    wait_for(text, || std::fs::read_to_string(&log).unwrap().contains(text).then_some(()));
 }

@@ -1,7 +1,6 @@
-//! Which tests can run here. Tests of `bench` use this file, too.
+//! Skips tests that need privileges. The tests of `bench` include this file too.
 
-/// Whether virtual hosts can be made: use as `if !privileged("name") { return; }`. A skip is shown; under
-/// `ELECTRODE_REQUIRE_EBPF=1` it is a failure.
+/// Returns whether virtual hosts can be created, and otherwise reports a skip. With `ELECTRODE_REQUIRE_EBPF=1`, a skip panics.
 pub fn privileged(test: &str) -> bool {
     let Err(reason) = electrode::fabric::available() else { return true };
     electrode_testkit::skip(test, reason);

@@ -1,5 +1,4 @@
-//! Data directories that earlier releases wrote: today's program opens them, and all that was in them is
-//! there. `old_data/README.md` says what they are and how they were made.
+//! Tests that data directories of earlier releases open without loss. `old_data/README.md` describes how they were recorded.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
@@ -7,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command as Program;
 use std::time::{Duration, Instant};
 
-use crate::common::{PATIENCE, Redis, wait_for};
+use crate::common::{Redis, TIMEOUT, wait_for};
 use electrode::types::{OpNumber, ReplicaId, View};
 use electrode_replica::Membership;
 use paxos_demo::batch;
@@ -24,21 +23,21 @@ use paxos_demo::storage::{self, Opened};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
-/// A session that asked once, and what it asked. The answer was 5; the number grew since.
+/// A session with one request in the stored client table. Its result was 5, and the counter has grown since.
 const SESSION: u64 = 0x01d5_e551_0000_0001;
-const ASKED: Command<'_> = Command::IncrBy { key: b"counter", delta: 5 };
+const FIRST_REQUEST: Command<'_> = Command::IncrBy { key: b"counter", delta: 5 };
 
-/// What was noted when the directories were written.
+/// The expected state, recorded together with the directories.
 #[derive(Debug, Deserialize, Serialize)]
-struct Written {
+struct Expected {
     /// Last op, applied by all replicas.
     op: u64,
     /// Digest after it.
     digest: String,
-    /// View and incarnation of each replica.
+    /// The last view, followed by each replica's incarnation.
     view: u64,
     incarnations: Vec<u32>,
-    /// Every key. `expires` does so in the year 2100, the others never.
+    /// All keys. Only `expires` has a deadline, in the year 2100.
     keys: BTreeMap<String, String>,
 }
 
@@ -55,27 +54,27 @@ fn copy_files(from: &Path, to: &Path) {
     }
 }
 
-/// A group on the addresses that its data names: loopback addresses that nobody else uses, and one test at a time.
-struct Site {
+/// A group on the fixed loopback addresses of its stored data. Only one test at a time can use them.
+struct Fixture {
     config: ClusterConfig,
-    // Dropped in this order: processes end before their directories go, and before others have the addresses.
+    // Field order matters: the processes exit before their directories are removed and the lock is released.
     replicas: Vec<ReplicaProcess>,
     dir: TempDir,
     program: PathBuf,
-    _turn: TcpListener,
+    _address_lock: TcpListener,
 }
 
-impl Site {
-    /// A copy of what is in `from`.
+impl Fixture {
+    /// Copies the configuration and data directories in `from`.
     fn copy(from: &Path) -> Self {
-        let turn = wait_for("the addresses", || TcpListener::bind("127.83.19.100:7411").ok());
+        let lock = wait_for("the addresses", || TcpListener::bind("127.83.19.100:7411").ok());
         let dir = tempfile::tempdir().unwrap();
         copy_files(from, dir.path());
         for replica in ["r0", "r1", "r2", "r3"].iter().filter(|replica| from.join(replica).exists()) {
             copy_files(&from.join(replica), &dir.path().join(replica));
         }
         let config = ClusterConfig::load(&dir.path().join("cluster.toml")).unwrap();
-        Self { config, replicas: Vec::new(), dir, program: crate::common::program(), _turn: turn }
+        Self { config, replicas: Vec::new(), dir, program: crate::common::program(), _address_lock: lock }
     }
 
     fn data(&self, id: usize) -> PathBuf {
@@ -108,13 +107,13 @@ impl Site {
         self.replicas = (0..self.config.replicas.len()).map(|id| self.replica(id, options)).collect();
     }
 
-    /// What all say once one leads, the others follow, and all have applied the same.
-    fn settled(&mut self) -> Vec<NodeStatus> {
+    /// Waits until the group has a leader and all replicas have the same state, and returns their statuses.
+    fn await_converged(&mut self) -> Vec<NodeStatus> {
         let mut client = Client::open(Group::new(&self.config)).unwrap();
         wait_for("a group that agrees", || {
             for replica in &mut self.replicas {
-                let ended = replica.exited().unwrap();
-                assert!(ended.is_none(), "a replica ended: {}", replica.log_tail());
+                let exit_status = replica.exited().unwrap();
+                assert!(exit_status.is_none(), "a replica ended: {}", replica.log_tail());
             }
             let all = client.statuses(Duration::from_secs(1)).unwrap();
             let all: Vec<_> = all.into_iter().collect::<Option<_>>()?;
@@ -129,13 +128,13 @@ impl Site {
     }
 }
 
-/// The first request of [`SESSION`], sent anew.
-fn ask_again(group: &Group) -> i64 {
+/// Sends the first request of [`SESSION`] and returns its result.
+fn send_first_request(group: &Group) -> i64 {
     let socket = open_socket(group).unwrap();
     socket.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
     let (mut command, mut datagram) = (Vec::new(), [0; 2048]);
-    ASKED.encode(&mut command).unwrap();
-    let group = group.clone().with_timeout(PATIENCE);
+    FIRST_REQUEST.encode(&mut command).unwrap();
+    let group = group.clone().with_timeout(TIMEOUT);
     let mut session = Session::with_id(SESSION, 0);
     session.begin(&group, &command, Instant::now());
     let mut step = Step::Send;
@@ -159,7 +158,7 @@ fn ask_again(group: &Group) -> i64 {
     }
 }
 
-/// The state up to `upto`, of snapshot and log, and the last op in it.
+/// Replays the snapshot and the log up to `upto`. Returns the state and the last applied op.
 fn replay(opened: &Opened, upto: OpNumber) -> (Service, OpNumber) {
     let (mut service, mut applied) = match &opened.snapshot {
         Some((op, bytes)) => {
@@ -181,148 +180,151 @@ fn replay(opened: &Opened, upto: OpNumber) -> (Service, OpNumber) {
     (service, applied)
 }
 
-fn written(name: &str) -> Written {
+fn expected(name: &str) -> Expected {
     toml::from_str(&std::fs::read_to_string(old_data(name).join("written.toml")).unwrap()).unwrap()
 }
 
 #[test]
-fn a_group_goes_on_with_its_old_data() {
+fn group_resumes_from_old_data() {
     resume("a601d3f/disk");
 }
 
 #[test]
-fn a_changed_membership_survives_the_upgrade() {
-    let mut site = resume("f95738f/disk");
-    let members = site.membership().list().unwrap();
+fn changed_membership_survives_upgrade() {
+    let mut fixture = resume("f95738f/disk");
+    let members = fixture.membership().list().unwrap();
     assert_eq!(members.iter().map(|member| member.votes).collect::<Vec<_>>(), [true, true, false, true]);
     // Replicas 0 and 3 are a quorum of the stored voters, but not of the voters in cluster.toml.
-    site.replicas[1..3].iter_mut().for_each(|replica| replica.kill().unwrap());
-    let mut client = Client::open(Group::new(&site.config).with_timeout(PATIENCE)).unwrap();
+    fixture.replicas[1..3].iter_mut().for_each(|replica| replica.kill().unwrap());
+    let mut client = Client::open(Group::new(&fixture.config).with_timeout(TIMEOUT)).unwrap();
     client.put(b"after", b"upgrade").unwrap();
 }
 
 /// Starts a group from a copy of stored directories, and checks its keys, expiry times and client table.
-fn resume(name: &str) -> Site {
-    let written = written(name);
-    let mut site = Site::copy(&old_data(name));
-    site.start(&[]);
-    let statuses = site.settled();
-    for (status, incarnation) in statuses.iter().zip(&written.incarnations) {
-        assert!(status.node.incarnation > *incarnation, "this is another life");
-        assert!(status.replica.view > View(written.view), "a leader does not go on in its old view");
-        assert!(status.replica.applied >= OpNumber(written.op));
+fn resume(name: &str) -> Fixture {
+    let expected = expected(name);
+    let mut fixture = Fixture::copy(&old_data(name));
+    fixture.start(&[]);
+    let statuses = fixture.await_converged();
+    for (status, incarnation) in statuses.iter().zip(&expected.incarnations) {
+        assert!(status.node.incarnation > *incarnation, "the incarnation must increase");
+        assert!(status.replica.view > View(expected.view), "a restarted leader must leave its view");
+        assert!(status.replica.applied >= OpNumber(expected.op));
         assert_eq!(
             status.replica.digest.to_string()[16..],
-            written.digest[16..],
+            expected.digest[16..],
             "the contents are the same"
         );
     }
 
-    let mut redis = Redis::connect(site.resp(1));
-    assert_eq!(redis.call(&["DBSIZE"]), format!(":{}", written.keys.len()));
-    for (key, value) in &written.keys {
+    let mut redis = Redis::connect(fixture.resp(1));
+    assert_eq!(redis.call(&["DBSIZE"]), format!(":{}", expected.keys.len()));
+    for (key, value) in &expected.keys {
         assert_eq!(redis.call(&["GET", key]), *value, "{key}");
         let ttl: i64 = redis.call(&["PTTL", key])[1..].parse().unwrap();
         let has_deadline = key == "expires";
         assert!(if has_deadline { ttl > 0 } else { ttl == -1 }, "{key} has {ttl} ms left");
     }
 
-    let group = Group::new(&site.config);
-    assert_eq!(ask_again(&group), 5, "a request that was answered is not executed again");
+    let group = Group::new(&fixture.config);
+    assert_eq!(send_first_request(&group), 5, "a request that was answered is not executed again");
     assert_eq!(redis.call(&["INCRBY", "counter", "1"]), ":13");
-    site
+    fixture
 }
 
 #[test]
-fn snapshot_and_log_give_the_old_state() {
+fn replay_reproduces_old_state() {
     ["a601d3f/disk", "f95738f/disk"].into_iter().for_each(check_replay);
 }
 
 fn check_replay(name: &str) {
-    let written = written(name);
-    let site = Site::copy(&old_data(name));
-    for id in 0..site.config.replicas.len() {
-        let opened = site.open(id);
+    let expected = expected(name);
+    let fixture = Fixture::copy(&old_data(name));
+    for id in 0..fixture.config.replicas.len() {
+        let opened = fixture.open(id);
         assert!(opened.warnings.is_empty() && !opened.first_life, "{:?}", opened.warnings);
-        let (service, applied) = replay(&opened, OpNumber(written.op));
-        assert_eq!((applied, service.digest().to_string()), (OpNumber(written.op), written.digest.clone()));
-        let (of_snapshot, _) = opened.snapshot.expect("there is a snapshot");
-        assert!(OpNumber(0) < of_snapshot && of_snapshot < applied, "some of it is in the log alone");
-        assert_eq!(service.keys(), written.keys.len());
+        let (service, applied) = replay(&opened, OpNumber(expected.op));
+        assert_eq!((applied, service.digest().to_string()), (OpNumber(expected.op), expected.digest.clone()));
+        let (snapshot_op, _) = opened.snapshot.expect("there is a snapshot");
+        assert!(OpNumber(0) < snapshot_op && snapshot_op < applied, "some ops are only in the log");
+        assert_eq!(service.keys(), expected.keys.len());
     }
 }
 
 #[test]
-fn a_replica_of_mode_memory_remembers_its_view() {
-    let mut site = Site::copy(&old_data("a601d3f/memory"));
-    assert_eq!(site.config.durability, Durability::Memory);
+fn memory_mode_keeps_persisted_view() {
+    let mut fixture = Fixture::copy(&old_data("a601d3f/memory"));
+    assert_eq!(fixture.config.durability, Durability::Memory);
     for id in 0..3 {
-        let persisted = site.open(id).persisted;
+        let persisted = fixture.open(id).persisted;
         assert!(persisted.id == ReplicaId(id as u8) && persisted.view > View(0));
         assert!(persisted.born > 0 && persisted.incarnation > persisted.born);
-        assert_eq!(persisted.met.iter().filter(|born| **born > 0).count(), 2, "it met the others");
+        assert_eq!(
+            persisted.met.iter().filter(|storage_id| **storage_id > 0).count(),
+            2,
+            "both peers are recorded"
+        );
     }
-    // All of them lost their logs at once. Who takes these lives for first ones begins with nothing and says nothing.
-    site.start(&["--bootstrap"]);
-    let said = wait_for("the end of a group without memory", || {
-        let mut replicas = site.replicas.iter_mut();
+    // All replicas lost their logs. Mistaking this for a first start would silently form an empty group.
+    fixture.start(&["--bootstrap"]);
+    let output = wait_for("a replica to exit", || {
+        let mut replicas = fixture.replicas.iter_mut();
         replicas.find_map(|replica| replica.exited().unwrap().map(|_| replica.log_tail()))
     });
-    assert!(said.contains("the state is lost"), "{said}");
+    assert!(output.contains("the state is lost"), "{output}");
 }
 
 #[test]
 #[ignore = "records the data of a release: see old_data/README.md"]
 fn write_data() {
-    let to = PathBuf::from(std::env::var_os("OLD_DATA_TO").expect("OLD_DATA_TO says where to")).join("disk");
+    let to = PathBuf::from(std::env::var_os("OLD_DATA_TO").expect("set OLD_DATA_TO")).join("disk");
     let members: Vec<SocketAddr> = (1..=4).map(|host| ([127, 83, 19, host], 7411).into()).collect();
     std::fs::create_dir_all(&to).unwrap();
     ClusterConfig { durability: Durability::Disk, observers: 1, ..ClusterConfig::new(83, members) }
         .save(&to.join("cluster.toml"))
         .unwrap();
-    let mut site = Site::copy(&to);
-    site.program = std::env::var_os("ELECTRODE_OLD_PROGRAM").map_or(site.program, PathBuf::from);
-    site.start(&["--bootstrap"]);
-    site.settled();
+    let mut fixture = Fixture::copy(&to);
+    fixture.program = std::env::var_os("ELECTRODE_OLD_PROGRAM").map_or(fixture.program, PathBuf::from);
+    fixture.start(&["--bootstrap"]);
+    fixture.await_converged();
     // One membership change goes into the snapshot, and one into the log after it.
-    site.membership().add(3).unwrap();
-    fill(&site);
-    site.settled();
-    site.replicas.clear();
-    take_snapshots(&site);
-    site.start(&[]);
-    site.settled();
-    site.membership().remove(2).unwrap();
-    note(&mut site, &to);
+    fixture.membership().promote(3).unwrap();
+    write_snapshot_keys(&fixture);
+    fixture.await_converged();
+    fixture.replicas.clear();
+    take_snapshots(&fixture);
+    fixture.start(&[]);
+    fixture.await_converged();
+    fixture.membership().demote(2).unwrap();
+    write_log_keys_and_record(&mut fixture, &to);
     wait_for("the sync watermarks", || {
-        (0..4).all(|id| site.data(id).join("synced.json").exists()).then_some(())
+        (0..4).all(|id| fixture.data(id).join("synced.json").exists()).then_some(())
     });
-    site.replicas.clear();
-    (0..4).for_each(|id| copy_files(&site.data(id), &to.join(format!("r{id}"))));
+    fixture.replicas.clear();
+    (0..4).for_each(|id| copy_files(&fixture.data(id), &to.join(format!("r{id}"))));
 }
 
-/// Writes what is to be in the snapshot.
-fn fill(site: &Site) {
-    let mut redis = Redis::connect(site.resp(0));
-    assert_eq!(ask_again(&Group::new(&site.config)), 5);
+fn write_snapshot_keys(fixture: &Fixture) {
+    let mut redis = Redis::connect(fixture.resp(0));
+    assert_eq!(send_first_request(&Group::new(&fixture.config)), 5);
     assert_eq!(redis.call(&["INCRBY", "counter", "6"]), ":11");
     assert_eq!(redis.call(&["MSET", "early", "bird", "empty", "", "key with blanks", "1 2"]), "+OK");
 }
 
-/// A snapshot in the place of the log so far. A replica does it once there are 64 MiB, which is much for a test's data.
-fn take_snapshots(site: &Site) {
-    for id in 0..site.config.replicas.len() {
-        let mut opened = site.open(id);
+/// Compacts each log into a snapshot. A replica does so only at 64 MiB, which is too large for test data.
+fn take_snapshots(fixture: &Fixture) {
+    for id in 0..fixture.config.replicas.len() {
+        let mut opened = fixture.open(id);
         let (service, op) = replay(&opened, OpNumber(u64::MAX));
         let snapshot = (op, service.snapshot(op).encode());
         opened.storage.install(opened.persisted.last_normal_view, op, Some(snapshot), &[]).unwrap();
     }
 }
 
-/// Writes what is to be in the log alone, and notes all that there is.
-fn note(site: &mut Site, to: &Path) {
-    site.settled();
-    let mut redis = Redis::connect(site.resp(0));
+/// Writes the keys that are only in the log, and records the expected state.
+fn write_log_keys_and_record(fixture: &mut Fixture, to: &Path) {
+    fixture.await_converged();
+    let mut redis = Redis::connect(fixture.resp(0));
     let long: String = (0..1000).map(|number| format!("{number} ")).collect();
     assert_eq!(redis.call(&["SET", "long", &long]), "+OK");
     assert_eq!(redis.call(&["APPEND", "early", " and worm"]), ":13");
@@ -330,13 +332,13 @@ fn note(site: &mut Site, to: &Path) {
     assert_eq!(redis.call(&["SET", "expires", "in 2100", "PXAT", "4102444800000"]), "+OK");
     let keys = ["counter", "early", "empty", "expires", "key with blanks", "long"];
     let keys: BTreeMap<_, _> = keys.map(|key| (key.to_owned(), redis.call(&["GET", key]))).into();
-    let statuses = site.settled();
-    let written = Written {
+    let statuses = fixture.await_converged();
+    let expected = Expected {
         op: statuses[0].replica.applied.0,
         digest: statuses[0].replica.digest.to_string(),
         view: statuses[0].replica.view.0,
         incarnations: statuses.iter().map(|status| status.node.incarnation).collect(),
         keys,
     };
-    std::fs::write(to.join("written.toml"), toml::to_string(&written).unwrap()).unwrap();
+    std::fs::write(to.join("written.toml"), toml::to_string(&expected).unwrap()).unwrap();
 }

@@ -1,4 +1,5 @@
-//! What applications do across replicas: rate limiters on a hot key, loaded scripts, bulk deletes, and giving up during an outage.
+//! Application scenarios across replicas: rate limiters on a hot key, loaded scripts, bulk deletes, and
+//! disconnecting during an outage.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -6,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use paxos_demo::config::Durability;
 
-use super::common::{PATIENCE, StopOnDrop, patient, wait_for};
+use super::common::{StopOnDrop, TIMEOUT, wait_for, with_long_timeouts};
 use super::scripts::RELEASE;
 use super::*;
 
@@ -39,7 +40,7 @@ fn contend(cluster: &Cluster, replicas: usize, scripts: &[&str], times: usize) -
     clients.iter_mut().map(|client| (0..times).map(|_| client.reply()).collect()).collect()
 }
 
-/// The replies are the numbers from 1 on, each once, and rise on every connection.
+/// Asserts that the replies are a permutation of `1..=n`, and ascend on each connection.
 fn assert_counted(replies: &[Vec<String>]) {
     let mut all = Vec::new();
     for replies in replies {
@@ -53,9 +54,9 @@ fn assert_counted(replies: &[Vec<String>]) {
 
 #[test]
 fn scripts_on_a_hot_key_share_rounds() {
-    let cluster = start(patient(spec()));
+    let cluster = start(with_long_timeouts(spec()));
     assert_counted(&contend(&cluster, 1, &[COUNT; 60], 20));
-    let leader = cluster.statuses(PATIENCE).unwrap().remove(0).unwrap();
+    let leader = cluster.statuses(TIMEOUT).unwrap().remove(0).unwrap();
     let writes = leader.replica.counters.requests_accepted;
     assert!((1..1200).contains(&writes), "{writes} writes; scripts that run alone take 2400");
 }
@@ -84,7 +85,7 @@ fn a_script_that_fails_or_is_slow_does_not_affect_its_round() {
         "local n = redis.call('incr', KEYS[1]) redis.call('incr', 'undeclared') return n",
         "local n = redis.call('incr', KEYS[1]) redis.call('select', 1) redis.call('flushdb') return n",
     ];
-    let cluster = start(patient(spec()));
+    let cluster = start(with_long_timeouts(spec()));
     let scripts = [&[COUNT; 17][..], &unusual, &failing.map(|(script, _)| script)].concat();
     let replies = contend(&cluster, 2, &scripts, 5);
     assert_counted(&replies[..20]);
@@ -120,7 +121,7 @@ fn a_loaded_script_runs_on_every_replica_until_it_is_flushed() {
     assert_eq!(connect(&cluster, 2).call(&run), ":1");
     (0..3).for_each(|id| cluster.kill(id).unwrap());
     (0..3).for_each(|id| cluster.restart(id).unwrap());
-    cluster.await_ready(PATIENCE, &Default::default()).unwrap();
+    cluster.await_ready(TIMEOUT, &Default::default()).unwrap();
 
     let [mut a, mut b, mut c] = clients(&cluster);
     let exists =
@@ -149,7 +150,7 @@ fn an_aborted_transaction_flushes_no_scripts() {
 #[test]
 fn scripts_with_more_keys_than_can_be_reserved_stay_atomic() {
     let script = format!("for n = 1, 150 do redis.call('get', n) end {COUNT}");
-    assert_counted(&contend(&start(patient(spec())), 3, &[script.as_str(); 3], 5));
+    assert_counted(&contend(&start(with_long_timeouts(spec())), 3, &[script.as_str(); 3], 5));
 }
 
 fn fill(client: &mut Redis, prefix: &str, count: usize, value: &str) {
@@ -162,7 +163,7 @@ fn fill(client: &mut Redis, prefix: &str, count: usize, value: &str) {
 
 #[test]
 fn a_script_deletes_by_pattern_while_unrelated_keys_are_added() {
-    let cluster = start(patient(spec()));
+    let cluster = start(with_long_timeouts(spec()));
     let [mut writer, mut client, _] = clients(&cluster);
     // More than `unpack` takes at once.
     fill(&mut client, "many:", 8500, "v");
@@ -184,7 +185,7 @@ fn a_script_deletes_by_pattern_while_unrelated_keys_are_added() {
 
 #[test]
 fn a_bulk_delete_that_exceeds_a_limit_names_it() {
-    let cluster = start(patient(spec()));
+    let cluster = start(with_long_timeouts(spec()));
     let mut client = connect(&cluster, 0);
     let one_by_one = "for _, key in ipairs(redis.call('keys', '*')) do redis.call('del', key) end";
     for (count, key_bytes, value_bytes, limit) in [
@@ -199,15 +200,15 @@ fn a_bulk_delete_that_exceeds_a_limit_names_it() {
         assert_eq!([client.call(&["DBSIZE"]), client.call(&["FLUSHALL"])], [&format!(":{count}"), "+OK"]);
     }
     let keys: Vec<_> = (0..32_769).map(|n| n.to_string()).collect();
-    let words: Vec<_> =
+    let args: Vec<_> =
         ["EVAL", one_by_one, "32769"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-    assert!(client.call(&words).contains("read or delete 32768 keys"));
+    assert!(client.call(&args).contains("read or delete 32768 keys"));
 }
 
-/// The server cannot tell this from a disconnect, but the test can still read the replies.
+/// Half-closes the connection. The server sees a disconnect, but the test can still read the replies.
 fn send_and_close(cluster: &Cluster, requests: &str) -> TcpStream {
     let mut stream = TcpStream::connect(cluster.resp_address(1).unwrap()).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(requests.as_bytes()).unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
     stream
@@ -272,15 +273,15 @@ fn scripts_run_below_protocol_version_3_and_are_replicated_after_the_upgrade() {
         std::fs::remove_file(config.with_file_name(format!("replica-{id}")).join("past.json")).unwrap();
     }
     (0..3).for_each(|id| cluster.restart(id).unwrap());
-    cluster.await_ready(PATIENCE, &Default::default()).unwrap();
-    let [_, mut one, mut other] = clients(&cluster);
-    let hash = one.call(&["SCRIPT", "LOAD", RELEASE]);
+    cluster.await_ready(TIMEOUT, &Default::default()).unwrap();
+    let [_, mut client, mut other] = clients(&cluster);
+    let hash = client.call(&["SCRIPT", "LOAD", RELEASE]);
     let release = ["EVALSHA", &hash, "1", "k", "v"];
     assert!(other.call(&release).starts_with("-NOSCRIPT"));
-    wait_for("all members to be known", || (one.call(&release) == ":1").then_some(()));
+    wait_for("all members to be known", || (client.call(&release) == ":1").then_some(()));
     assert_counted(&contend(&cluster, 3, &[COUNT; 9], 1));
-    assert_eq!(one.call(&["EVAL", DELETE, "0", "h*"]), ":1");
+    assert_eq!(client.call(&["EVAL", DELETE, "0", "h*"]), ":1");
 
     assert!(common::run(&["member", "upgrade", "--config", config.to_str().unwrap()]).status.success());
-    assert_eq!([one.call(&["SCRIPT", "LOAD", RELEASE]), other.call(&release)], [&hash, ":0"]);
+    assert_eq!([client.call(&["SCRIPT", "LOAD", RELEASE]), other.call(&release)], [&hash, ":0"]);
 }

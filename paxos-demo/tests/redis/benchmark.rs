@@ -1,4 +1,4 @@
-//! `redis-benchmark`, as people run it.
+//! Runs `redis-benchmark` against a cluster.
 
 use super::cluster;
 use paxos_demo::cluster::Cluster;
@@ -10,19 +10,19 @@ fn benchmark(cluster: &Cluster, replica: usize) {
         .args(["-p", &port, "-t", "set,get,incr", "-n", "100000", "-c", "50", "-P", "16", "--csv"])
         .output()
         .expect("redis-benchmark runs: scripts/setup installs redis-tools");
-    let said = String::from_utf8_lossy(&output.stdout);
-    let complaints = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}{complaints}");
-    assert_eq!(complaints, "", "{said}");
-    assert!(!said.to_lowercase().contains("err"), "{said}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stdout}{stderr}");
+    assert_eq!(stderr, "", "{stdout}");
+    assert!(!stdout.to_lowercase().contains("err"), "{stdout}");
     for name in ["SET", "GET", "INCR"] {
-        let line = said.lines().find(|line| line.starts_with(&format!("\"{name}\",")));
-        assert!(line.is_some_and(|line| !line.contains("\"0.00\"")), "{said}");
+        let line = stdout.lines().find(|line| line.starts_with(&format!("\"{name}\",")));
+        assert!(line.is_some_and(|line| !line.contains("\"0.00\"")), "{stdout}");
     }
 }
 
 #[test]
-fn it_runs_against_the_leader_and_a_follower() {
+fn benchmark_runs_against_leader_and_follower() {
     let cluster = cluster();
     for (replica, counted) in [(0, "100000"), (2, "200000")] {
         benchmark(&cluster, replica);

@@ -1,10 +1,10 @@
-//! Every command, through redis-cli and over the wire.
+//! Tests of individual commands, through redis-cli and raw RESP.
 
 use super::{Redis, clients, cluster, common};
 use std::process::Command;
 
 #[test]
-fn redis_cli_knows_every_command() {
+fn commands_work_through_redis_cli() {
     let cluster = cluster();
     let port = cluster.resp_address(2).unwrap().port().to_string();
     let cli = |line: &str| {
@@ -12,7 +12,7 @@ fn redis_cli_knows_every_command() {
         let output = output.expect("redis-cli runs: scripts/setup installs redis-tools");
         String::from_utf8_lossy(&output.stdout).trim().replace("\r\n", "\n")
     };
-    for (line, said) in [
+    for (line, text) in [
         ("PING", "PONG"),
         ("PING hello", "hello"),
         ("ECHO hello", "hello"),
@@ -102,7 +102,7 @@ fn redis_cli_knows_every_command() {
         ("NOSUCH s3cret", "ERR unknown command 'NOSUCH', with args beginning with:"),
         ("GET", "ERR wrong number of arguments for 'get' command"),
     ] {
-        assert_eq!(cli(line), said, "{line}");
+        assert_eq!(cli(line), text, "{line}");
     }
     assert!(cli("INFO").contains("role:master"));
     let unix = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
@@ -112,14 +112,14 @@ fn redis_cli_knows_every_command() {
     assert!(micros.parse::<u32>().unwrap() < 1_000_000, "{time}");
     assert_eq!(cli("INFO keyspace"), "# Keyspace\ndb0:keys=2,expires=0,avg_ttl=0");
     assert!(cli("CLIENT HELP").contains("SETNAME"));
-    // Its own help, for there is none here.
+    // This error makes redis-cli use its built-in help.
     assert!(cli("COMMAND DOCS set").starts_with("ERR unknown subcommand"));
     let with_password =
         Command::new("redis-cli").args(["-a", "s3cret", "-p", &port, "PING"]).output().unwrap();
-    let said = [with_password.stdout, with_password.stderr].concat();
-    let said = String::from_utf8_lossy(&said);
-    assert!(said.contains("without any password configured") && !said.contains("s3cret"), "{said}");
-    // The newer protocol, with its own nil and maps.
+    let text = [with_password.stdout, with_password.stderr].concat();
+    let text = String::from_utf8_lossy(&text);
+    assert!(text.contains("without any password configured") && !text.contains("s3cret"), "{text}");
+    // RESP3 has its own encodings of nil and maps.
     let resp3 = Command::new("redis-cli").args(["-3", "-p", &port, "GET", "none"]).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&resp3.stdout).trim(), "");
 }
@@ -132,7 +132,7 @@ fn a_connection_has_a_name_and_a_protocol() {
     assert_eq!(client.call(&["CLIENT", "SETNAME", "a b"]).split(' ').next(), Some("-ERR"));
     assert_eq!(client.call(&["CLIENT", "SETNAME", "me"]), "+OK");
     assert_eq!(client.call(&["CLIENT", "GETNAME"]), "me");
-    // What was asked before HELLO is answered in the language of before.
+    // Requests before HELLO are answered in the previous protocol version.
     client.send(b"GET none\r\nHELLO 3\r\nGET none\r\nRESET\r\nGET none\r\nCLIENT GETNAME\r\n");
     assert_eq!(client.reply(), "(nil)");
     assert_eq!(client.reply(), "%7");
@@ -144,9 +144,9 @@ fn a_connection_has_a_name_and_a_protocol() {
     assert_eq!(client.reply(), "(nil)");
 }
 
-/// The deadline is the group's: it comes at every replica, without a write in between.
+/// Expiry must not depend on a later write.
 #[test]
-fn keys_expire_for_everybody() {
+fn keys_expire_on_all_replicas() {
     let cluster = cluster();
     let [mut a, mut b, mut c] = clients(&cluster);
     assert_eq!(a.call(&["SET", "soon", "v", "PX", "50"]), "+OK");
@@ -159,19 +159,18 @@ fn keys_expire_for_everybody() {
     }
 }
 
-/// Requests of one connection depend on each other: whatever travels together, order is kept.
 #[test]
-fn what_is_sent_ahead_stays_in_order() {
+fn pipelined_requests_execute_in_order() {
     let cluster = cluster();
     let [_, mut client, _] = clients(&cluster);
     let mut rng = fastrand::Rng::with_seed(7);
     let (mut bytes, mut expected) = (Vec::new(), Vec::new());
     let mut value = String::new();
-    let call = |words: &[&str]| super::request(&words.iter().map(|w| w.as_bytes()).collect::<Vec<_>>());
+    let call = |args: &[&str]| super::request(&args.iter().map(|w| w.as_bytes()).collect::<Vec<_>>());
     for n in 0..3000 {
         match rng.u8(0..6) {
             0 => {
-                // Now and then so long that few fit a datagram.
+                // Some values are so long that few fit a datagram.
                 value = n.to_string().repeat(rng.usize(1..150));
                 bytes.extend(call(&["SET", "k", &value]));
                 expected.push("+OK".to_owned());
@@ -191,7 +190,7 @@ fn what_is_sent_ahead_stays_in_order() {
                 bytes.extend(call(&["PING"]));
                 expected.push("+PONG".to_owned());
             }
-            // In runs, and more than one datagram brings back.
+            // Runs of reads whose results exceed a datagram.
             _ => {
                 for run in 0..rng.usize(1..9) {
                     bytes.extend(call(&["GET", "k"]));
@@ -212,22 +211,22 @@ fn what_is_sent_ahead_stays_in_order() {
 }
 
 #[test]
-fn a_result_that_is_too_long_says_so() {
+fn oversized_result_is_an_error() {
     let cluster = cluster();
     let mut client = Redis::connect(cluster.resp_address(1).unwrap());
     let value = "v".repeat(1 << 20);
     for key in ["a", "b", "c"] {
         assert_eq!(client.call(&["SET", key, &value]), "+OK");
     }
-    let said = "-ERR the result exceeds this group's response size limit; request less at a time";
-    assert_eq!(client.call(&["MGET", "a", "b", "c"]), said);
-    assert_eq!(client.call(&["GETSET", "a", "w"]), said, "a write returns less, and was not executed");
+    let error = "-ERR the result exceeds this group's response size limit; request less at a time";
+    assert_eq!(client.call(&["MGET", "a", "b", "c"]), error);
+    assert_eq!(client.call(&["GETSET", "a", "w"]), error, "writes have a lower result limit");
     assert_eq!(client.call(&["STRLEN", "a"]), format!(":{}", value.len()));
     assert_eq!(client.call(&["MGET", "a", "none", "b"]), "*3");
     for expected in [&value, "(nil)", &value] {
         assert!(client.reply() == expected);
     }
-    // Sent ahead they are asked for in portions.
+    // Pipelined reads are split into batches that fit.
     client.send(&super::request(&[b"GET", b"c"]).repeat(9));
     for _ in 0..9 {
         assert!(client.reply() == value);
@@ -235,11 +234,11 @@ fn a_result_that_is_too_long_says_so() {
 }
 
 #[test]
-fn what_is_sent_ahead_travels_together() {
+fn pipelined_writes_are_batched() {
     let cluster = cluster();
     let [mut client, ..] = clients(&cluster);
     let ops = || {
-        let statuses = cluster.statuses(common::PATIENCE).unwrap();
+        let statuses = cluster.statuses(common::TIMEOUT).unwrap();
         statuses[0].as_ref().unwrap().replica.last_op.0
     };
     let before = ops();
@@ -247,8 +246,8 @@ fn what_is_sent_ahead_travels_together() {
     for n in 1..=1000 {
         assert_eq!(client.reply(), format!(":{n}"));
     }
-    let taken = ops() - before;
-    assert!(taken <= 1000 / 5, "{taken} ops for 1000 requests that were sent at once");
+    let ops_used = ops() - before;
+    assert!(ops_used <= 1000 / 5, "{ops_used} ops for 1000 requests that were sent at once");
 }
 
 #[test]
@@ -267,7 +266,7 @@ fn a_command_may_have_thousands_of_keys() {
     assert_eq!(client.call(&[&["EXISTS"], &keys[..]].concat()), ":2000");
     assert_eq!(client.call(&[&["DEL"], &keys[..]].concat()), ":2000");
     assert_eq!(client.call(&["DBSIZE"]), ":0");
-    // As many as there may be.
+    // The maximum number of arguments.
     let most = vec!["k"; 65_535];
     assert_eq!(client.call(&[&["EXISTS"], &most[..]].concat()), ":0");
     assert_eq!(client.call(&[&["MGET"], &most[..]].concat()), "*65535");
@@ -278,9 +277,8 @@ fn a_command_may_have_thousands_of_keys() {
     assert_eq!(client.call(&[&["DEL"], &most[..]].concat()), ":1");
 }
 
-/// What people type, and what Redis makes of it.
 #[test]
-fn lines_are_quoted_and_options_repeated_as_in_redis() {
+fn inline_quoting_and_repeated_options_match_redis() {
     let cluster = cluster();
     let [_, mut client, _] = clients(&cluster);
     client.send(b"SET \"a \\x41\\n\" 'it\\'s'\r\nGET \"a A\\n\"\r\nECHO \"\"\r\n");

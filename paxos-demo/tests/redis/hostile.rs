@@ -1,4 +1,4 @@
-//! Clients that mean no good: the replica goes on, and its memory stays within bounds.
+//! Misbehaving clients must not stall the replica or exhaust its memory.
 
 use super::{Redis, cluster, common, request};
 use paxos_demo::cluster::Cluster;
@@ -20,10 +20,10 @@ fn memory_kib(cluster: &Cluster) -> u64 {
 }
 
 #[test]
-fn nonsense_ends_the_connection_in_redis_words() {
+fn protocol_error_closes_connection() {
     let cluster = cluster();
     let line = [b"*1\r\n$", &vec![b'1'; LINE_BYTES_MAX][..]].concat();
-    for (bytes, said) in [
+    for (bytes, expected) in [
         (&b"*1\r\n$-5\r\n"[..], "-ERR Protocol error: invalid bulk length"),
         (b"*2\r\n$3\r\nGET\r\n$1000000000\r\n", "-ERR Protocol error: invalid bulk length"),
         (b"*1000000000\r\n", "-ERR Protocol error: invalid multibulk length"),
@@ -31,10 +31,10 @@ fn nonsense_ends_the_connection_in_redis_words() {
         (&line, "-ERR Protocol error: too big bulk count string"),
     ] {
         let mut client = connect(&cluster);
-        // What came before is answered all the same.
+        // Earlier requests are still answered.
         client.send(&[&request(&[b"PING"]), bytes].concat());
         assert_eq!(client.reply(), "+PONG");
-        assert_eq!(client.reply(), said);
+        assert_eq!(client.reply(), expected);
         assert!(client.is_closed());
     }
     let mut client = connect(&cluster);
@@ -44,7 +44,7 @@ fn nonsense_ends_the_connection_in_redis_words() {
 }
 
 #[test]
-fn half_of_a_request_harms_nobody() {
+fn partial_request_has_no_effect() {
     let cluster = cluster();
     let whole = request(&[b"SET", b"half", &[b'v'; 500]]);
     let mut clients: Vec<Redis> = (0..20).map(|_| connect(&cluster)).collect();
@@ -75,7 +75,7 @@ fn unfinished_requests_share_a_budget() {
     let mut refused = 0;
     for _ in 0..128 {
         let mut stream = TcpStream::connect(cluster.resp_address(0).unwrap()).unwrap();
-        stream.set_read_timeout(Some(common::PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(common::TIMEOUT)).unwrap();
         // Fails if the server has closed it.
         if stream.write_all(&sent).is_err() {
             refused += 1;
@@ -89,8 +89,8 @@ fn unfinished_requests_share_a_budget() {
     let grown = memory_kib(&cluster).saturating_sub(before);
     let bound = (INPUT_BYTES_MAX >> 10) as u64 * 3;
     assert!(grown < bound, "{grown} KiB more, {bound} allowed; {refused} refused at once");
-    // Some were refused, in words; the others can still be finished.
-    let (mut finished, mut turned_away) = (0, refused);
+    // Some connections were rejected, and the others can finish their requests.
+    let (mut finished, mut rejected) = (0, refused);
     sent.clear();
     sent.resize(1000 + 100, b'x');
     for mut stream in streams {
@@ -99,11 +99,11 @@ fn unfinished_requests_share_a_budget() {
         let mut first = [0; 16];
         match stream.read(&mut first) {
             Ok(n) if first[..n].starts_with(b"$") => finished += 1,
-            Ok(n) if first[..n].starts_with(b"-ERR too many") => turned_away += 1,
-            _ => turned_away += 1,
+            Ok(n) if first[..n].starts_with(b"-ERR too many") => rejected += 1,
+            _ => rejected += 1,
         }
     }
-    assert!(turned_away > 0, "{finished} were served, more than the budget");
+    assert!(rejected > 0, "{finished} were served, more than the budget");
     assert_eq!(client.call(&["GET", "k"]), "v");
     common::wait_for("the budget to be free again", || {
         let mut client = connect(&cluster);
@@ -114,7 +114,7 @@ fn unfinished_requests_share_a_budget() {
 
 /// Clients ask for megabytes and read none of them.
 #[test]
-fn replies_that_nobody_reads_do_not_pile_up() {
+fn unread_replies_use_bounded_memory() {
     let cluster = cluster();
     let echo = request(&[b"ECHO", &[b'z'; 10_000]]).repeat(10);
     let before = memory_kib(&cluster);
@@ -122,7 +122,7 @@ fn replies_that_nobody_reads_do_not_pile_up() {
     for _ in 0..10 {
         let mut stream = TcpStream::connect(cluster.resp_address(0).unwrap()).unwrap();
         stream.set_write_timeout(Some(Duration::from_millis(500))).unwrap();
-        // Until nothing more is taken: all buffers on the way are full.
+        // Write until all buffers are full.
         let mut sent = 0;
         while sent < 50 << 20
             && let Ok(n) = stream.write(&echo)
@@ -139,9 +139,9 @@ fn replies_that_nobody_reads_do_not_pile_up() {
     assert!(grown < 30_000 + (INPUT_BYTES_MAX >> 10) as u64, "{grown} KiB more");
 }
 
-/// Clients ask for as much as there is room for and take none of it: others are served all the same.
+/// Clients that never read their replies exhaust the reply budget.
 #[test]
-fn results_that_nobody_takes_hold_nobody_up() {
+fn unread_replies_do_not_block_other_clients() {
     let cluster = cluster();
     let mut client = connect(&cluster);
     let (long, short) = ("v".repeat(1 << 20), "v".repeat(10_000));
@@ -157,10 +157,10 @@ fn results_that_nobody_takes_hold_nobody_up() {
             stream
         })
         .collect();
-    // Until they have what there is.
+    // Wait until the budget is exhausted.
     std::thread::sleep(Duration::from_millis(1500));
     assert!(client.call(&["GET", "short"]) == short);
-    // Whoever takes nothing goes before others lose patience.
+    // The idle clients are disconnected before this request times out.
     assert!(client.call(&["GET", "a"]) == long);
     common::wait_for("the idle clients to be gone", || {
         let info = client.call(&["INFO"]);
@@ -170,12 +170,12 @@ fn results_that_nobody_takes_hold_nobody_up() {
 }
 
 #[test]
-fn clients_that_vanish_leave_nothing_behind() {
+fn disconnected_clients_are_cleaned_up() {
     let cluster = cluster();
-    let ask = request(&[b"INCR", b"n"]).repeat(50);
+    let requests = request(&[b"INCR", b"n"]).repeat(50);
     for _ in 0..800 {
         let mut stream = TcpStream::connect(cluster.resp_address(0).unwrap()).unwrap();
-        let _ = stream.write_all(&ask);
+        let _ = stream.write_all(&requests);
     }
     common::wait_for("all connections to be gone", || {
         let mut client = connect(&cluster);

@@ -11,9 +11,8 @@ fn value(seed: u8, length: usize) -> String {
     (0..length).map(|i| char::from(b'a' + ((i / 7 + i / 1300 + usize::from(seed)) % 26) as u8)).collect()
 }
 
-/// Asks until the group has a leader: an error says whether the request may have been applied, and these may be
-/// applied twice.
-fn insist(client: &mut Redis, arguments: &[&str]) -> String {
+/// Retries an idempotent request until the group has a leader.
+fn call_with_retry(client: &mut Redis, arguments: &[&str]) -> String {
     wait_for("an answer", || {
         let reply = client.call(arguments);
         let retry = reply.starts_with("-TRYAGAIN ") || reply.starts_with("-UNKNOWN ");
@@ -39,25 +38,25 @@ fn store_and_read_back(mut spec: Spec) {
     assert_eq!(c.call(&["APPEND", "small", &other[1..]]), format!(":{MIB}"));
     assert!(leader.call(&["GET", "small"]) == format!("s{}", &other[1..]));
     assert_eq!(c.call(&["APPEND", "big", "x"]), "-ERR string exceeds maximum allowed size");
-    // The leader dies while a third is on its way.
+    // Kill the leader while a third value is in flight.
     let third = value(3, MIB);
     c.send(&super::request(&[b"SET", b"third", third.as_bytes()]));
     cluster.kill(0).unwrap();
     let reply = c.reply();
-    let honest = reply == "+OK" || reply.starts_with("-TRYAGAIN ") || reply.starts_with("-UNKNOWN ");
-    assert!(honest, "{reply}");
-    assert!(insist(&mut b, &["GET", "big"]) == big);
-    assert!(insist(&mut b, &["GET", "other"]) == other);
-    let found = insist(&mut b, &["GET", "third"]);
+    let is_valid = reply == "+OK" || reply.starts_with("-TRYAGAIN ") || reply.starts_with("-UNKNOWN ");
+    assert!(is_valid, "{reply}");
+    assert!(call_with_retry(&mut b, &["GET", "big"]) == big);
+    assert!(call_with_retry(&mut b, &["GET", "other"]) == other);
+    let found = call_with_retry(&mut b, &["GET", "third"]);
     assert!(found == third || (found == "(nil)" && reply != "+OK"), "all of it or nothing");
-    assert_eq!(insist(&mut c, &["SET", "third", &third]), "+OK");
-    assert!(insist(&mut b, &["GET", "third"]) == third);
-    // Whoever comes back gets all of it.
+    assert_eq!(call_with_retry(&mut c, &["SET", "third", &third]), "+OK");
+    assert!(call_with_retry(&mut b, &["GET", "third"]) == third);
+    // The restarted replica serves all values.
     cluster.restart(0).unwrap();
     wait_for("the old leader's port", || TcpStream::connect(cluster.resp_address(0).unwrap()).ok());
     let mut leader = connect(&cluster, 0);
-    assert!(insist(&mut leader, &["GET", "third"]) == third);
-    assert!(insist(&mut leader, &["GET", "big"]) == big);
+    assert!(call_with_retry(&mut leader, &["GET", "third"]) == third);
+    assert!(call_with_retry(&mut leader, &["GET", "big"]) == big);
 }
 
 #[test]

@@ -1,19 +1,19 @@
-//! Redis clients of a real cluster: any replica serves, in order, with Redis's own words.
+//! Integration tests of the Redis front end against real clusters.
 
 mod applications;
+mod atomicity;
 mod benchmark;
 mod commands;
 #[path = "../common/mod.rs"]
 mod common;
 mod databases;
-mod doors;
 mod hostile;
 mod large;
 mod libraries;
+mod listeners;
 mod passwords;
 mod scripts;
 mod watch;
-mod whole;
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -56,9 +56,9 @@ fn any_replica_serves_the_same_data() {
     assert_eq!(b.call(&["GET", "empty"]), "");
 }
 
-/// Its requests are read past the runtime, or their first KiB.
+/// Busy-polling reads the first KiB of a request directly, and the runtime reads the rest.
 #[test]
-fn a_lone_client_of_the_leader_loses_no_byte() {
+fn busy_polling_loses_no_bytes() {
     let cluster = cluster();
     let [mut client, ..] = clients(&cluster);
     for length in (950..1050).chain([0, 2048, 20_000]) {
@@ -72,7 +72,7 @@ fn a_lone_client_of_the_leader_loses_no_byte() {
 }
 
 #[test]
-fn monitors_find_their_sections() {
+fn info_has_sections_for_monitoring_tools() {
     let cluster = cluster();
     let [mut client, ..] = clients(&cluster);
     for (section, line) in
@@ -85,7 +85,7 @@ fn monitors_find_their_sections() {
 }
 
 #[test]
-fn requests_sent_ahead_are_answered_in_order() {
+fn pipelined_requests_are_answered_in_order() {
     let cluster = cluster();
     let [_, mut client, _] = clients(&cluster);
     let mut bytes = Vec::new();
@@ -138,7 +138,7 @@ fn beyond_the_buffer_each_remaining_request_of_a_pipeline_is_refused() {
 }
 
 #[test]
-fn errors_are_redis_own_and_the_connection_goes_on() {
+fn command_errors_keep_connection_open() {
     let cluster = cluster();
     let [mut client, ..] = clients(&cluster);
     assert_eq!(client.call(&["FOO", "a", "b"]), "-ERR unknown command 'FOO', with args beginning with: ");
@@ -146,9 +146,9 @@ fn errors_are_redis_own_and_the_connection_goes_on() {
     assert_eq!(client.call(&["set", "k"]), "-ERR wrong number of arguments for 'set' command");
     assert_eq!(client.call(&["SET", "k", "v", "EX"]), "-ERR syntax error");
     assert_eq!(client.call(&["HELLO", "4"]), "-NOPROTO unsupported protocol version");
-    // Around what fits one datagram nothing changes for a client.
-    let room = message::part_bytes_max(cluster.config().payload_bytes_max as usize);
-    let fits = room - COMMAND_HEADER_BYTES - "k".len();
+    // Test the lengths around which a command needs fragmentation.
+    let fragment_bytes = message::part_bytes_max(cluster.config().payload_bytes_max as usize);
+    let fits = fragment_bytes - COMMAND_HEADER_BYTES - "k".len();
     for length in fits - 1..=fits + 1 {
         let value = "y".repeat(length);
         assert_eq!(client.call(&["SET", "k", &value]), "+OK");
@@ -160,16 +160,16 @@ fn errors_are_redis_own_and_the_connection_goes_on() {
 }
 
 #[test]
-fn a_request_that_no_leader_answers_is_unknown() {
+fn write_without_quorum_reports_unknown() {
     let mut cluster = cluster();
     let [_, mut client, _] = clients(&cluster);
     assert_eq!(client.call(&["SET", "k", "v"]), "+OK");
-    // One that is left can neither lead nor find a leader.
+    // The remaining replica has no quorum.
     cluster.kill(0).unwrap();
     cluster.kill(2).unwrap();
     let reply = client.call(&["SET", "k", "w"]);
     assert!(reply.starts_with("-UNKNOWN ") && reply.contains("may or may not have been applied"), "{reply}");
-    // Whoever only looks whether it is well learns it at once.
+    // Health checks fail at once.
     assert!(client.call(&["PING"]).starts_with("-MASTERDOWN "));
     assert_eq!(client.call(&["ROLE"]), "*5");
     assert_eq!(client.reply(), "slave");
@@ -179,8 +179,8 @@ fn a_request_that_no_leader_answers_is_unknown() {
 }
 
 #[test]
-fn more_connections_than_are_served_are_turned_away_and_leave_the_replica_its_descriptors() {
-    // As many as there are descriptors for.
+fn connection_limit_reserves_descriptors_for_replica() {
+    // The descriptor limit determines the connection limit.
     let temp = tempfile::tempdir().unwrap();
     let program = temp.path().join("with-few-descriptors");
     // The fifth argument is the replica's ID.
@@ -203,7 +203,7 @@ fn more_connections_than_are_served_are_turned_away_and_leave_the_replica_its_de
         client.send(&request(&[b"PING"]));
         (client.reply() == "+PONG").then_some(client)
     };
-    // The connection that asked may not be gone yet.
+    // The connection that sent INFO may still be open.
     let mut clients: Vec<Redis> = (0..max).map(|_| common::wait_for("a connection", served)).collect();
     let mut extra = Redis::connect(address);
     extra.send(&request(&[b"PING"]));

@@ -1,17 +1,17 @@
-//! AUTH: a listener with passwords answers only those who know one.
+//! Tests of AUTH and the password file.
 
 use std::fs::{Permissions, set_permissions, write};
 use std::net::TcpListener;
 
 use paxos_demo::config::ClusterConfig;
 use paxos_demo::redis::Server;
-use paxos_demo::redis::doors::Doors;
+use paxos_demo::redis::listeners::Listeners;
 use paxos_demo::redis::passwords::Passwords;
 
 use super::*;
 
 #[test]
-fn who_knows_no_password_gets_nothing() {
+fn unauthenticated_requests_are_rejected() {
     let cluster = cluster();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("passwords");
@@ -19,12 +19,12 @@ fn who_knows_no_password_gets_nothing() {
     set_permissions(&path, Permissions::from_mode(0o600)).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let passwords = Passwords::in_file(&path).unwrap();
-    let doors = Doors { tcp: Some(listener), passwords, ..Doors::default() };
-    let server = Server::open(doors, cluster.group(), 0, None).unwrap();
+    let listeners = Listeners { tcp: Some(listener), passwords, ..Listeners::default() };
+    let server = Server::open(listeners, cluster.group(), 0, None).unwrap();
     let connect = || Redis::connect(server.address());
 
     let mut client = connect();
-    for words in [
+    for args in [
         &["SET", "k", "v"][..],
         &["PING"],
         &["INFO"],
@@ -32,27 +32,27 @@ fn who_knows_no_password_gets_nothing() {
         &["EVAL", "return 1", "0"],
         &["WATCH", "k"],
     ] {
-        assert_eq!(client.call(words), "-NOAUTH Authentication required.", "{words:?}");
+        assert_eq!(client.call(args), "-NOAUTH Authentication required.", "{args:?}");
     }
     assert!(client.call(&["HELLO", "3"]).starts_with("-NOAUTH HELLO must be called"));
     assert!(client.call(&["AUTH", "ol"]).starts_with("-WRONGPASS"));
     assert!(client.call(&["AUTH", "root", "old"]).starts_with("-WRONGPASS"));
     assert_eq!(client.call(&["GET", "k"]), "-NOAUTH Authentication required.");
     assert_eq!(client.call(&["AUTH", "old"]), "+OK");
-    assert_eq!(client.call(&["GET", "k"]), "(nil)", "nothing was done before");
+    assert_eq!(client.call(&["GET", "k"]), "(nil)", "the rejected SET had no effect");
     assert_eq!(client.call(&["AUTH", "default", "new"]), "+OK");
     assert_eq!(client.call(&["RESET"]), "+RESET");
     assert_eq!(client.call(&["GET", "k"]), "-NOAUTH Authentication required.");
 
-    let mut greeted = connect();
-    greeted.send(b"HELLO 2 AUTH default new SETNAME me\r\n");
-    let greeting: Vec<String> = (0..15).map(|_| greeted.reply()).collect();
+    let mut hello_client = connect();
+    hello_client.send(b"HELLO 2 AUTH default new SETNAME me\r\n");
+    let greeting: Vec<String> = (0..15).map(|_| hello_client.reply()).collect();
     assert_eq!(greeting[..2], ["*14", "server"]);
-    assert_eq!(greeted.call(&["CLIENT", "GETNAME"]), "me");
-    // What is known no more lets nobody in, and those that are there stay.
+    assert_eq!(hello_client.call(&["CLIENT", "GETNAME"]), "me");
+    // A removed password is rejected, but authenticated connections stay open.
     write(&path, "new").unwrap();
     assert!(connect().call(&["AUTH", "old"]).starts_with("-WRONGPASS"));
-    assert_eq!(greeted.call(&["PING"]), "+PONG");
+    assert_eq!(hello_client.call(&["PING"]), "+PONG");
 
     let mut long = connect();
     long.send(&request(&[b"SET", b"k", &[b'x'; 100_000]]));
@@ -61,13 +61,13 @@ fn who_knows_no_password_gets_nothing() {
 }
 
 #[test]
-fn a_protected_group_lets_nobody_in_without_one() {
+fn protected_group_requires_passwords() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("cluster.toml");
     let mut config = ClusterConfig::new(7, vec![([127, 0, 0, 1], 7100).into()]);
     config.protected = true;
     config.save(&file).unwrap();
-    // An address that no host has.
+    // 192.0.2.1 is reserved for documentation.
     for listener in ["--resp", "--resp-tls"] {
         let mut replica = vec!["replica", "--id", "0", "--bootstrap", "--config", file.to_str().unwrap()];
         replica.extend([listener, "192.0.2.1:7000"]);
@@ -75,26 +75,26 @@ fn a_protected_group_lets_nobody_in_without_one() {
             replica.extend(["--resp-cert", "c.pem", "--resp-key", "k.pem"]);
         }
         let refused = common::run(&replica);
-        let said = common::stderr(&refused);
+        let stderr = common::stderr(&refused);
         assert!(
-            !refused.status.success() && said.contains("would need no password on 192.0.2.1:7000"),
-            "{said}"
+            !refused.status.success() && stderr.contains("would need no password on 192.0.2.1:7000"),
+            "{stderr}"
         );
     }
 }
 
 #[test]
-fn nobody_goes_round_the_passwords_over_udp() {
+fn passwords_require_authenticated_udp() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("cluster.toml");
-    // The first is an address that no host has.
+    // 192.0.2.1 is reserved for documentation.
     for (host, protected) in [([192, 0, 2, 1], false), ([127, 0, 0, 1], true)] {
         ClusterConfig { protected, ..ClusterConfig::new(7, vec![(host, 7100).into()]) }.save(&file).unwrap();
         let mut replica = vec!["replica", "--id", "0", "--bootstrap", "--config", file.to_str().unwrap()];
         replica.extend(["--resp", "127.0.0.1:0", "--resp-passwords", "passwords"]);
         let refused = common::run(&replica);
-        let said = common::stderr(&refused);
-        assert!(!refused.status.success() && said.contains(".1:7100 would be unauthenticated"), "{said}");
+        let stderr = common::stderr(&refused);
+        assert!(!refused.status.success() && stderr.contains(".1:7100 would be unauthenticated"), "{stderr}");
     }
 }
 
@@ -130,7 +130,8 @@ fn a_password_that_looks_like_a_comment_is_reported() {
 
     write(&passwords, "#\none\n").unwrap();
     let reloaded = common::wait_for("the replica to answer", || {
-        Some(common::run(&["reload", "--config", config.to_str().unwrap()])).filter(|it| it.status.success())
+        Some(common::run(&["reload", "--config", config.to_str().unwrap()]))
+            .filter(|reload| reload.status.success())
     });
     assert!(common::stdout(&reloaded).contains("line 1 looks like a comment"), "{reloaded:?}");
     await_log("line 1 looks like a comment");

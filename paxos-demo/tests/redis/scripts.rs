@@ -1,13 +1,13 @@
-//! EVAL: scripts are atomic, whoever else writes, and whoever dies.
+//! Tests of scripts and composed commands, including their atomicity under contention and failover.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::{Redis, clients, cluster, spec, start};
 
-/// Gives a lock back if it is still one's own.
+/// Releases a lock if the caller still owns it.
 pub const RELEASE: &str =
     "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0";
-/// At most so many within a time.
+/// A fixed-window rate limiter.
 pub const LIMIT: &str = "local n = redis.call('incr', KEYS[1])
     if n == 1 then redis.call('pexpire', KEYS[1], ARGV[2]) end
     if n > tonumber(ARGV[1]) then return redis.call('pttl', KEYS[1]) end
@@ -18,32 +18,32 @@ fn eval(client: &mut Redis, source: &str, key: &str, arguments: &[&str]) -> Stri
 }
 
 #[test]
-fn locks_and_limits_are_scripts() {
+fn lock_and_rate_limiter_scripts_work() {
     let cluster = cluster();
-    let [mut one, mut other, _] = clients(&cluster);
-    let hash = one.call(&["SCRIPT", "LOAD", RELEASE]);
+    let [mut owner, mut other, _] = clients(&cluster);
+    let hash = owner.call(&["SCRIPT", "LOAD", RELEASE]);
     assert_eq!(hash.len(), 40);
-    assert_eq!(one.call(&["SET", "lock", "one", "NX", "PX", "60000"]), "+OK");
+    assert_eq!(owner.call(&["SET", "lock", "one", "NX", "PX", "60000"]), "+OK");
     assert_eq!(other.call(&["SET", "lock", "other", "NX", "PX", "60000"]), "(nil)");
     assert_eq!(other.call(&["EVALSHA", &hash, "1", "lock", "other"]), ":0");
     assert!(other.call(&["SCRIPT", "FLUSH", "one"]).starts_with("-ERR SCRIPT FLUSH"));
     assert_eq!(other.call(&["SCRIPT", "FLUSH", "Async"]), "+OK");
     assert_eq!(eval(&mut other, RELEASE, "lock", &["other"]), ":0");
-    assert_eq!(eval(&mut one, RELEASE, "lock", &["one"]), ":1");
-    assert_eq!(other.call(&["EVALSHA", &hash, "1", "lock", "one"]), ":0", "EVAL has it remembered");
+    assert_eq!(eval(&mut owner, RELEASE, "lock", &["one"]), ":1");
+    assert_eq!(other.call(&["EVALSHA", &hash, "1", "lock", "one"]), ":0", "EVAL caches the script");
 
     for _ in 0..3 {
-        assert_eq!(eval(&mut one, LIMIT, "visits", &["3", "60000"]), ":0");
+        assert_eq!(eval(&mut owner, LIMIT, "visits", &["3", "60000"]), ":0");
     }
     let wait: u64 = eval(&mut other, LIMIT, "visits", &["3", "60000"])[1..].parse().unwrap();
     assert!((1..=60_000).contains(&wait));
 }
 
 #[test]
-fn what_scripts_cannot_do_is_said() {
+fn invalid_script_requests_are_rejected() {
     let cluster = cluster();
     let [mut client, ..] = clients(&cluster);
-    for (words, said) in [
+    for (args, expected) in [
         (&["EVAL", "return 1"][..], "-ERR wrong number of arguments for 'eval' command"),
         (&["EVAL", "return 1", "x"], "-ERR value is not an integer or out of range"),
         (&["EVAL", "return 1", "2", "k"], "-ERR Number of keys can't be greater than number of args"),
@@ -53,11 +53,11 @@ fn what_scripts_cannot_do_is_said() {
         ),
         (&["EVAL", "return 1", "0"], ":1"),
     ] {
-        assert_eq!(client.call(words), said, "{words:?}");
+        assert_eq!(client.call(args), expected, "{args:?}");
     }
     let endless = "redis.call('set', KEYS[1], 1) return ('a'):rep(50):find(('a*'):rep(50) .. 'b')";
     assert!(eval(&mut client, endless, "k", &[]).ends_with("nothing was applied"));
-    assert_eq!(client.call(&["GET", "k"]), "(nil)", "all of a script or nothing");
+    assert_eq!(client.call(&["GET", "k"]), "(nil)", "an aborted script has no effect");
     let reads = "#!lua flags=no-writes\nreturn redis.call('del', KEYS[1])";
     assert!(eval(&mut client, reads, "k", &[]).contains("read-only scripts"));
     let hash = client.call(&["SCRIPT", "LOAD", "return redis.call('del', 'k')"]);
@@ -65,11 +65,11 @@ fn what_scripts_cannot_do_is_said() {
     assert!(client.call(&["INFO", "errorstats"]).contains("errorstat_ERR:count=7"));
 }
 
-/// What EXEC answers, after these commands.
+/// Runs the commands in a transaction and returns the replies of EXEC.
 fn exec(client: &mut Redis, lines: &[&[&str]]) -> Vec<String> {
     assert_eq!(client.call(&["MULTI"]), "+OK");
-    for words in lines {
-        assert_eq!(client.call(words), "+QUEUED", "{words:?}");
+    for args in lines {
+        assert_eq!(client.call(args), "+QUEUED", "{args:?}");
     }
     let first = client.call(&["EXEC"]);
     let items = first.strip_prefix('*').map_or(0, |count| count.parse::<i64>().unwrap());
@@ -78,10 +78,10 @@ fn exec(client: &mut Redis, lines: &[&[&str]]) -> Vec<String> {
 }
 
 #[test]
-fn transactions_have_scripts_and_what_runs_as_one() {
+fn transaction_can_contain_scripts_and_composed_commands() {
     let cluster = cluster();
     let [mut client, mut other, _] = clients(&cluster);
-    let told = exec(
+    let replies = exec(
         &mut client,
         &[
             &["SET", "k", "10"],
@@ -110,7 +110,7 @@ fn transactions_have_scripts_and_what_runs_as_one() {
         "-ERR no such key",
         "+OK",
     ];
-    assert_eq!(told, expected);
+    assert_eq!(replies, expected);
     assert_eq!(other.call(&["GET", "large"]), "9007199254740994");
     assert_eq!(other.call(&["GET", "k"]), "(nil)");
 
@@ -129,18 +129,19 @@ fn transactions_have_scripts_and_what_runs_as_one() {
     assert_eq!((other.call(&["GET", "k"]), other.call(&["DBSIZE"])), ("v".into(), ":1".into()));
 }
 
-/// As the pipelines of redis-py are, unless it is told otherwise.
+/// redis-py wraps pipelines in transactions by default.
 #[test]
-fn a_transaction_may_be_longer_than_an_op_answers() {
+fn transaction_can_exceed_result_limit_of_one_op() {
     let cluster = cluster();
     let [_, mut client, mut other] = clients(&cluster);
     let keys: Vec<String> = (0..2000).map(|number| format!("key{number}")).collect();
-    for (command, rest, said) in [("SETEX", &["600", "5"][..], "+OK"), ("INCR", &[], ":6"), ("GET", &[], "6")]
+    for (command, rest, expected) in
+        [("SETEX", &["600", "5"][..], "+OK"), ("INCR", &[], ":6"), ("GET", &[], "6")]
     {
         let lines: Vec<_> = keys.iter().map(|key| [&[command, key], rest].concat()).collect();
         assert_eq!(
             exec(&mut client, &lines.iter().map(Vec::as_slice).collect::<Vec<_>>()),
-            vec![said; keys.len()]
+            vec![expected; keys.len()]
         );
     }
     assert_eq!(other.call(&["PERSIST", "key1999"]), ":1");
@@ -155,7 +156,7 @@ fn a_transaction_may_be_longer_than_an_op_answers() {
 }
 
 #[test]
-fn scripts_that_list_keys_or_choose_them_by_chance_are_atomic() {
+fn scripts_with_listed_or_random_keys_are_atomic() {
     const TAKE: &str = "if #redis.call('keys', ARGV[1] .. '*') > 0 then return 0 end
         return redis.call('setnx', ARGV[1] .. math.random(1e9), 1)";
     let cluster = cluster();
@@ -163,15 +164,15 @@ fn scripts_that_list_keys_or_choose_them_by_chance_are_atomic() {
     for round in 0..30 {
         let request = super::request(&[b"EVAL", TAKE.as_bytes(), b"0", format!("{round}:").as_bytes()]);
         clients.iter_mut().for_each(|client| client.send(&request));
-        let mut told = clients.each_mut().map(Redis::reply);
-        told.sort();
-        assert_eq!(told, [":0", ":0", ":1"]);
+        let mut replies = clients.each_mut().map(Redis::reply);
+        replies.sort();
+        assert_eq!(replies, [":0", ":0", ":1"]);
     }
 }
 
-/// Each adds one to a number that all of them change, and notes in a second key what it did: nothing is lost, doubled or half done.
+/// Each script increments a shared counter and appends to a log, which reveals lost, repeated and partial executions.
 #[test]
-fn scripts_are_atomic_beside_each_other_and_through_a_killed_leader() {
+fn concurrent_scripts_are_atomic_across_failover() {
     const ADD: &str = "local n = tonumber(redis.call('get', 'n') or 0) + 1
         redis.call('set', 'n', n)
         redis.call('append', 'log', n .. ',')
@@ -184,7 +185,7 @@ fn scripts_are_atomic_beside_each_other_and_through_a_killed_leader() {
             let (done, unknown) = (&done, &unknown);
             scope.spawn(move || {
                 for _ in 0..60 {
-                    // Without naming its keys.
+                    // The script does not declare its keys.
                     match client.call(&["EVAL", ADD, "0"]).split_at(1) {
                         (":", _) => done.fetch_add(1, Ordering::Relaxed),
                         ("-", text) if text.starts_with("UNKNOWN") => unknown.fetch_add(1, Ordering::Relaxed),
@@ -194,19 +195,19 @@ fn scripts_are_atomic_beside_each_other_and_through_a_killed_leader() {
                 }
             });
         }
-        super::common::wait_for("some of them", || (done.load(Ordering::Relaxed) > 30).then_some(()));
+        super::common::wait_for("the first scripts", || (done.load(Ordering::Relaxed) > 30).then_some(()));
         cluster.kill(0).unwrap();
     });
     let [mut client, _] = [1, 2].map(|id| Redis::connect(cluster.resp_address(id).unwrap()));
     let n: u64 = client.call(&["GET", "n"]).parse().unwrap();
     let (done, unknown) = (done.into_inner(), unknown.into_inner());
-    assert!((done..=done + unknown).contains(&n), "{n} of {done} and perhaps {unknown}");
+    assert!((done..=done + unknown).contains(&n), "counter {n}, {done} succeeded, {unknown} unknown");
     let log: String = (1..=n).map(|n| format!("{n},")).collect();
     assert_eq!(client.call(&["GET", "log"]), log);
 }
 
 #[test]
-fn commands_that_are_made_of_others_answer_as_redis_does() {
+fn composed_commands_match_redis() {
     let cluster = cluster();
     let [mut client, ..] = clients(&cluster);
     for line in "SET k v|+OK
@@ -240,16 +241,16 @@ fn commands_that_are_made_of_others_answer_as_redis_does() {
         GETDEL|-ERR wrong number of arguments for 'getdel' command"
         .lines()
     {
-        let (command, said) = line.trim_start().split_once('|').unwrap();
-        let words: Vec<&str> = command.split(' ').collect();
-        assert_eq!(client.call(&words), said, "{command}");
+        let (command, expected) = line.trim_start().split_once('|').unwrap();
+        let args: Vec<&str> = command.split(' ').collect();
+        assert_eq!(client.call(&args), expected, "{command}");
     }
     let from_script = eval(&mut client, "return redis.call('GETDEL', KEYS[1])", "m", &[]);
     assert_eq!((from_script.as_str(), client.call(&["EXISTS", "m"]).as_str()), ("2", ":0"));
 }
 
 #[test]
-fn scripts_take_what_values_may_be() {
+fn scripts_handle_large_values() {
     let cluster = cluster();
     let [mut client, ..] = clients(&cluster);
     let long = "x".repeat(600_000);
@@ -262,7 +263,7 @@ fn scripts_take_what_values_may_be() {
         assert_eq!(
             client.call(&[command, lengths, "4", "a", "b", "c", "d"]),
             ":2400000",
-            "more than one read returns"
+            "the values exceed one read's result"
         );
     }
     assert_eq!(eval(&mut client, "return #redis.call('getset', KEYS[1], 'new')", "a", &[]), ":600000");

@@ -1,10 +1,10 @@
-//! WATCH: a transaction is executed only if what it relies on is as it was.
+//! Tests of WATCH.
 
 use super::{Redis, clients, cluster, common};
 
 const CHANGED: &str = "*-1";
 
-/// MULTI, INCR of a key that nobody watches, EXEC: what the last answers.
+/// Increments an unwatched key in a transaction, and returns the first line of the reply to EXEC.
 fn exec(client: &mut Redis) -> String {
     assert_eq!(client.call(&["MULTI"]), "+OK");
     assert_eq!(client.call(&["INCR", "done"]), "+QUEUED");
@@ -20,7 +20,7 @@ fn run(client: &mut Redis, line: &str) -> String {
 }
 
 #[test]
-fn a_transaction_is_not_executed_once_a_watched_key_changed() {
+fn changed_key_aborts_transaction() {
     let cluster = cluster();
     let [mut client, mut other, _] = clients(&cluster);
     for (before, change, is_change) in [
@@ -42,52 +42,52 @@ fn a_transaction_is_not_executed_once_a_watched_key_changed() {
         assert_eq!(client.call(&["WATCH", "unused", "k"]), "+OK");
         run(&mut other, change);
         assert_eq!(exec(&mut client) == CHANGED, is_change, "{before}; {change}");
-        assert_eq!(exec(&mut client), "*1", "EXEC forgets");
+        assert_eq!(exec(&mut client), "*1", "EXEC clears the watches");
     }
-    // As if nothing had been: gone and there again, there and gone again.
+    // A change counts even if it is reverted.
     for changes in [["DEL k", "SET k v"], ["SET k v", "DEL k"]] {
         run(&mut other, changes[1]);
         client.call(&["WATCH", "k"]);
         changes.iter().for_each(|change| drop(run(&mut other, change)));
         assert_eq!(exec(&mut client), CHANGED, "{changes:?}");
     }
-    // Its own change is one, too.
+    // The client's own writes count too.
     client.call(&["WATCH", "k"]);
     client.call(&["SET", "k", "v"]);
     assert_eq!(exec(&mut client), CHANGED);
 
-    for forget in ["UNWATCH", "MULTI DISCARD", "RESET"] {
+    for clear in ["UNWATCH", "MULTI DISCARD", "RESET"] {
         client.call(&["WATCH", "k"]);
         other.call(&["SET", "k", "v"]);
-        forget.split(' ').for_each(|word| drop(client.call(&[word])));
-        assert_eq!(exec(&mut client), "*1", "{forget}");
+        clear.split(' ').for_each(|word| drop(client.call(&[word])));
+        assert_eq!(exec(&mut client), "*1", "{clear}");
     }
     let done = client.call(&["GET", "done"]);
-    assert_eq!(done, "22", "what was not executed left no trace");
+    assert_eq!(done, "22", "aborted transactions have no effect");
 }
 
 #[test]
-fn a_key_that_expires_changes() {
+fn expiry_counts_as_change() {
     let cluster = cluster();
     let [mut client, mut other, _] = clients(&cluster);
-    // On a busy machine it may be gone before it is watched.
+    // On a busy machine, the key can expire before it is watched.
     common::wait_for("a key to watch", || {
         other.call(&["SET", "k", "v", "PX", "300"]);
         client.call(&["WATCH", "k"]);
-        let is_there = client.call(&["GET", "k"]) == "v";
-        if !is_there {
+        let exists = client.call(&["GET", "k"]) == "v";
+        if !exists {
             client.call(&["UNWATCH"]);
         }
-        is_there.then_some(())
+        exists.then_some(())
     });
     common::wait_for("the key to expire", || (other.call(&["GET", "k"]) == "(nil)").then_some(()));
     assert_eq!(exec(&mut client), CHANGED);
     client.call(&["WATCH", "k"]);
-    assert_eq!(exec(&mut client), "*1", "it was gone before");
+    assert_eq!(exec(&mut client), "*1", "the key expired before WATCH");
 }
 
 #[test]
-fn what_is_said_of_watch_is_what_redis_says() {
+fn watch_replies_match_redis() {
     let cluster = cluster();
     let [mut client, mut other, _] = clients(&cluster);
     assert_eq!(client.call(&["WATCH"]), "-ERR wrong number of arguments for 'watch' command");
@@ -97,7 +97,7 @@ fn what_is_said_of_watch_is_what_redis_says() {
     assert_eq!(client.call(&["GET", "k"]), "+QUEUED");
     assert_eq!(client.call(&["EXEC"]), "*1");
     assert_eq!(client.reply(), "(nil)");
-    // Nothing to execute, or nothing that writes: whether something changed is still the answer.
+    // Transactions without writes are aborted too.
     for command in ["PING", "GET k"] {
         client.call(&["WATCH", "k"]);
         other.call(&["SET", "k", "v"]);
@@ -113,9 +113,9 @@ fn what_is_said_of_watch_is_what_redis_says() {
     assert_eq!(exec(&mut client), "*1");
 }
 
-/// What is read after WATCH is as new as what is watched, also where old answers are wanted.
+/// WATCH overrides READONLY, because a stale read could predate the watch.
 #[test]
-fn what_is_watched_is_read_from_the_leader() {
+fn reads_during_watch_are_linearizable() {
     let cluster = cluster();
     let [mut leader, _, mut client] = clients(&cluster);
     assert_eq!(client.call(&["READONLY"]), "+OK");
@@ -127,7 +127,7 @@ fn what_is_watched_is_read_from_the_leader() {
     }
 }
 
-/// Reads a number and writes the next one, until nobody else did so meanwhile.
+/// Increments a counter with a check-and-set loop.
 fn increment(client: &mut Redis) {
     loop {
         if client.call(&["WATCH", "n"]) != "+OK" {
@@ -145,7 +145,7 @@ fn increment(client: &mut Redis) {
 }
 
 #[test]
-fn of_many_that_check_and_set_none_is_lost() {
+fn concurrent_check_and_set_loses_no_update() {
     const CLIENTS: usize = 4;
     const TIMES: usize = 100;
     let mut cluster = cluster();
@@ -157,13 +157,13 @@ fn of_many_that_check_and_set_none_is_lost() {
                 (0..TIMES).for_each(|_| increment(&mut client));
             });
         }
-        // The leader dies in the middle: what it executed and did not answer is asked for again.
+        // Kill the leader halfway, so that executed but unanswered requests are retried.
         let mut watcher = Redis::connect(addresses[0]);
         let is_half_done = || {
             let number = watcher.call(&["GET", "n"]).parse::<usize>();
             number.is_ok_and(|number| number >= CLIENTS * TIMES / 2).then_some(())
         };
-        common::wait_for("half of them", is_half_done);
+        common::wait_for("half of the increments", is_half_done);
         cluster.kill(0).unwrap();
     });
     assert_eq!(Redis::connect(addresses[0]).call(&["GET", "n"]), (CLIENTS * TIMES).to_string());
@@ -171,7 +171,7 @@ fn of_many_that_check_and_set_none_is_lost() {
 
 #[test]
 fn exec_fails_after_a_failed_watch() {
-    let cluster = common::start(common::patient(super::spec()));
+    let cluster = common::start(common::with_long_timeouts(super::spec()));
     let [mut client, ..] = clients(&cluster);
     let long = "k".repeat((1 << 20) + 1);
     for keys in [vec!["k"; 5000], vec!["k"; 70_000], vec![&long[..]]] {

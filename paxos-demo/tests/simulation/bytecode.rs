@@ -1,7 +1,6 @@
-//! The simulation with the bytecode as its fast path: the same seeds, the same checkers, and the same to the last
-//! event as with the model of the programs.
+//! Runs the simulation with the real BPF bytecode. Each seed must produce the same events as with the model of the programs.
 //!
-//! `paxos-demo simulate --fast-path compare` is the longer run of the same.
+//! `paxos-demo simulate --fast-path compare` runs more seeds.
 #![cfg(feature = "ebpf")]
 
 use std::collections::BTreeSet;
@@ -21,14 +20,13 @@ fn seed_count() -> u64 {
 }
 
 const THREADS: usize = 2;
-/// Loading takes half of the time, a life of a replica one load: shorter runs, not fewer seeds.
-const STORM_MS: u64 = 1000;
-/// Seeds within which a bug of user space has to be noticed.
-const PLANT_SEEDS: u64 = 40;
+/// Every incarnation loads the programs, which takes half of the time. Shorter runs keep the number of seeds affordable.
+const FAULTS_MS: u64 = 1000;
+/// The number of seeds within which a user-space bug must be detected.
+const SEEDS_PER_BUG: u64 = 40;
 
-/// What programs must have come to. Nobody is beside them, no batch exceeds its slot and none overlaps: those
-/// verdicts are the fixtures'.
-const REACHED: [Verdict; 19] = [
+/// The verdicts that the seeds must cover. Fixtures cover those for concurrent programs and for oversized or overlapping batches.
+const REQUIRED_VERDICTS: [Verdict; 19] = [
     Verdict::PassMessage,
     Verdict::PassFrozen,
     Verdict::PassViewNew,
@@ -50,7 +48,7 @@ const REACHED: [Verdict; 19] = [
     Verdict::TxAckRepeated,
 ];
 
-/// Runs seeds until one breaks a rule, and hands out the others.
+/// Runs seeds until one fails. Returns the passing outcomes and the lowest failing one.
 fn run(
     seeds: std::ops::Range<u64>,
     setting: impl Fn(u64) -> Setting + Sync,
@@ -74,13 +72,13 @@ fn run(
             });
         }
     });
-    let (broken, clean) = outcomes.into_inner().unwrap().into_iter().partition(|o| o.violation.is_some());
-    let broken: Vec<_> = broken;
-    (clean, broken.into_iter().min_by_key(|outcome| outcome.seed))
+    let (failed, clean) = outcomes.into_inner().unwrap().into_iter().partition(|o| o.violation.is_some());
+    let failed: Vec<_> = failed;
+    (clean, failed.into_iter().min_by_key(|outcome| outcome.seed))
 }
 
-/// Descriptors of programs and maps, and mapped maps, that this process holds.
-fn objects() -> usize {
+/// Counts this process's BPF descriptors and mappings.
+fn bpf_objects() -> usize {
     let open = std::fs::read_dir("/proc/self/fd").unwrap();
     let targets = open.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
     let open = targets.filter(|target| target.to_string_lossy().contains("bpf")).count();
@@ -89,51 +87,51 @@ fn objects() -> usize {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_with_model_and_bytecode() {
+fn model_and_bytecode_agree() {
     if !isolated() || !privileged("bytecode in the simulation") {
         return;
     }
-    assert_eq!(objects(), 0, "nothing is loaded yet");
-    // The seeds' own mix of sizes, and in one of four each size in turn.
+    assert_eq!(bpf_objects(), 0, "nothing is loaded yet");
+    // Every fourth seed cycles through the group sizes. The others choose their own.
     let replicas = |seed: u64| (seed % 4 == 3).then_some(2 + seed as usize / 4 % 6);
-    let (clean, broken) = run(0..seed_count(), |seed| Setting {
+    let (clean, failed) = run(0..seed_count(), |seed| Setting {
         replicas: replicas(seed),
         programs: Programs::Compare,
-        storm_ms: Some(STORM_MS),
+        storm_ms: Some(FAULTS_MS),
         ..Setting::default()
     });
-    if let Some(outcome) = broken {
+    if let Some(outcome) = failed {
         let size = replicas(outcome.seed).map(|n| format!(" --replicas {n}")).unwrap_or_default();
         panic!(
-            "seed {}{size} --storm-ms {STORM_MS}: {}",
+            "seed {}{size} --storm-ms {FAULTS_MS}: {}",
             outcome.seed,
-            outcome.violation.expect("it has one")
+            outcome.violation.expect("the seed failed")
         );
     }
     let mut coverage = Coverage::default();
     clean.iter().for_each(|outcome| coverage += outcome.coverage);
     assert_eq!(clean.len() as u64, seed_count());
     let verdicts: BTreeSet<_> = clean.iter().flat_map(|outcome| outcome.verdicts.keys().copied()).collect();
-    let missing: Vec<_> = REACHED.iter().filter(|verdict| !verdicts.contains(verdict)).collect();
-    assert!(missing.is_empty(), "never came to {missing:?}");
+    let missing: Vec<_> = REQUIRED_VERDICTS.iter().filter(|verdict| !verdicts.contains(verdict)).collect();
+    assert!(missing.is_empty(), "no seed reached {missing:?}");
     assert!(
         coverage.lives > 5 * seed_count() && coverage.views > seed_count(),
         "too little happened: {coverage:?}"
     );
-    assert_eq!(objects(), 0, "programs and maps go with their lives");
+    assert_eq!(bpf_objects(), 0, "programs or maps leaked");
 }
 
 #[test]
-fn bugs_of_user_space_are_noticed_over_bytecode() {
+fn planted_bugs_are_detected_with_bytecode() {
     if !isolated() || !privileged("planted bugs over bytecode") {
         return;
     }
     // Two in the endpoint, one in the replica. The default tier starts at a seed that is known to expose the bug.
-    for (plant, seed) in [(Plant::A5, 0), (Plant::A6, 6), (Plant::B1, 0)] {
-        let setting = Setting { plants: plant.into(), programs: Programs::Bytecode, ..Setting::default() };
-        let (_, broken) = run(by_tier(seed, 0)..PLANT_SEEDS, |_| setting);
-        let outcome = broken.unwrap_or_else(|| panic!("{plant} went unnoticed in {PLANT_SEEDS} seeds"));
-        println!("{plant}: seed {}: {}", outcome.seed, outcome.violation.expect("it has one"));
+    for (bug, seed) in [(Plant::A5, 0), (Plant::A6, 6), (Plant::B1, 0)] {
+        let setting = Setting { plants: bug.into(), programs: Programs::Bytecode, ..Setting::default() };
+        let (_, failed) = run(by_tier(seed, 0)..SEEDS_PER_BUG, |_| setting);
+        let outcome = failed.unwrap_or_else(|| panic!("{bug} went unnoticed in {SEEDS_PER_BUG} seeds"));
+        println!("{bug}: seed {}: {}", outcome.seed, outcome.violation.expect("the seed failed"));
     }
-    assert_eq!(objects(), 0, "also where a run ends early");
+    assert_eq!(bpf_objects(), 0, "an aborted run leaked programs or maps");
 }

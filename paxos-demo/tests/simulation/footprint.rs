@@ -1,10 +1,10 @@
-//! What the store says that it takes is near the truth: by that it is bounded.
+//! Tests that the store's memory estimate, on which its size limit relies, is close to its real usage.
 
 use electrode_replica::StateMachine;
 use electrode_testkit::isolated;
 use paxos_demo::state_machine::KvStore;
 
-/// That of the program.
+/// The allocator of `paxos-demo`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -16,14 +16,13 @@ fn resident() -> f64 {
 }
 
 #[test]
-fn a_store_knows_what_it_takes() {
+fn size_estimate_matches_resident_memory() {
     if !isolated() {
         return;
     }
-    // Huge pages would make it grow in steps of 2 MiB.
+    // With huge pages, resident memory would grow in steps of 2 MiB.
     rustix::thread::disable_transparent_huge_pages(true).unwrap();
-    // All are kept: what one gave back would be the next one's.
-    // The first one fills the pages that the allocator has taken already.
+    // Keep all stores, so that none reuses another's freed memory. The first fills the pages that the allocator already has.
     let mut stores = vec![KvStore::default()];
     (0..100_000_u64).for_each(|key| stores[0].set(&key.to_le_bytes(), b"", None));
     for (pairs, value_bytes, expire) in [
@@ -46,16 +45,19 @@ fn a_store_knows_what_it_takes() {
             let deadline_ms = expire.then_some(1000 + key);
             store.set(format!("key:{key:08}").as_bytes(), &vec![7; value_bytes], deadline_ms);
         }
-        let (said, taken) = (store.stats().bytes.unwrap() as f64, resident() - before);
-        let ratio = said / taken;
-        println!("{pairs} pairs of {value_bytes} bytes: {said} said, {taken} taken, {ratio:.2}");
+        let (estimated, actual) = (store.stats().bytes.unwrap() as f64, resident() - before);
+        let ratio = estimated / actual;
+        println!("{pairs} pairs of {value_bytes} bytes: {estimated} estimated, {actual} used, {ratio:.2}");
         assert!(
             (0.75..1.25).contains(&ratio),
-            "{pairs} pairs of {value_bytes} bytes: {said} said, {taken} taken"
+            "{pairs} pairs of {value_bytes} bytes: {estimated} estimated, {actual} used"
         );
         if value_bytes <= 100 && !expire {
-            let beside = taken / pairs as f64 - (12 + value_bytes) as f64;
-            assert!(beside <= 150.0, "{pairs} pairs of {value_bytes} bytes: {beside} beside each");
+            let overhead = actual / pairs as f64 - (12 + value_bytes) as f64;
+            assert!(
+                overhead <= 150.0,
+                "{pairs} pairs of {value_bytes} bytes: {overhead} bytes of overhead each"
+            );
         }
         stores.push(store);
     }

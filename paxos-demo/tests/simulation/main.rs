@@ -6,4 +6,4 @@ mod privileged;
 
 mod bytecode;
 mod footprint;
-mod stories;
+mod scenarios;

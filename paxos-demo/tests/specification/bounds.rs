@@ -1,8 +1,8 @@
-//! How large a world to search, and what can happen in it.
+//! The size of the state space, and the faults that are enabled in it.
 
-use crate::plants::Plant;
+use crate::planted_bugs::Bug;
 
-/// What an ack survives.
+/// The durability mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
     /// The kernel acks what it logged. A crash loses the log; the replica comes back through recovery.
@@ -21,35 +21,35 @@ pub struct Bounds {
     pub durability: Durability,
     /// How often any replica may crash and come back.
     pub restarts: u8,
-    /// A replica may come back from the copy of its disk that was made when the group had formed.
-    pub copies: bool,
-    /// Slots of a kernel log. As many as ops: draining changes nothing that anyone sees before the gate is
-    /// frozen, and needs no step of its own.
+    /// Whether a replica may restart from a copy of its disk that was taken just after bootstrap.
+    pub rollbacks: bool,
+    /// Slots of a kernel log. With one slot per op, draining has no visible effect before the gate is frozen,
+    /// and needs no separate step.
     pub slots: usize,
-    /// CPUs that run programs which stop between any two steps; 0: programs run through.
+    /// CPUs whose programs can be preempted between any two steps. With 0, programs run atomically.
     pub cpus: usize,
-    /// Processes append passed-up Prepares themselves (U8).
+    /// Whether user space appends the Prepares that the kernel passes up (U8).
     pub slow_path: bool,
-    /// Leaders offer their log (NewState).
+    /// Whether leaders offer their log (NewState).
     pub state_transfer: bool,
-    /// The rule that is broken.
-    pub plant: Option<Plant>,
+    /// The planted bug, if any.
+    pub bug: Option<Bug>,
 }
 
 impl Bounds {
-    /// Three replicas, two ops, two views, and nothing but the network goes wrong.
+    /// Three replicas, two ops and two views, with network faults only.
     pub const SMALL: Self = Self {
         replicas: 3,
         ops: 2,
         views: 2,
         durability: Durability::Memory,
         restarts: 0,
-        copies: false,
+        rollbacks: false,
         slots: 2,
         cpus: 0,
         slow_path: false,
         state_transfer: false,
-        plant: None,
+        bug: None,
     };
 
     /// A third view, and every way to get a log: fast path, slow path, StartView, state transfer.
@@ -58,8 +58,8 @@ impl Bounds {
     /// A kernel log that is too short: one slot.
     pub const ONE_SLOT: Self = Self { slots: 1, slow_path: true, ..Self::SMALL };
 
-    /// Programs on two CPUs of each replica, stopped between any two steps.
-    pub const STEPS: Self = Self { cpus: 2, ..Self::SMALL };
+    /// Preemptible programs on two CPUs of each replica.
+    pub const PREEMPTION: Self = Self { cpus: 2, ..Self::SMALL };
 
     /// A crash that loses memory.
     pub const CRASHES: Self = Self { restarts: 1, ..Self::SMALL };
@@ -67,8 +67,8 @@ impl Bounds {
     /// Two crashes, of one replica or of two, that lose what was not synced.
     pub const DISK: Self = Self { durability: Durability::Disk, restarts: 2, ..Self::SMALL };
 
-    /// An older copy of a disk is put back.
-    pub const COPIES: Self = Self { views: 3, restarts: 1, copies: true, ..Self::DISK };
+    /// A disk is rolled back to an older copy.
+    pub const ROLLBACK: Self = Self { views: 3, restarts: 1, rollbacks: true, ..Self::DISK };
 
     /// Five replicas.
     pub const FIVE: Self = Self { replicas: 5, ..Self::SMALL };

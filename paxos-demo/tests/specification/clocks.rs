@@ -1,98 +1,98 @@
-//! The group's time (L15): a world of its own, in which one clock shows anything, again and again, and anybody leads next.
+//! A separate model of cluster time (L15), in which one clock jumps arbitrarily and any member can become the leader.
 
 use stateright::{Checker, Model, Property};
 
-/// Where true time ends, and what a clock shows that is far ahead.
+/// The last tick of true time.
 const END: u8 = 3;
-const AHEAD: u8 = 100;
-/// Whose clock is wrong.
-const WRONG: usize = 0;
+const FAR_AHEAD: u8 = 100;
+/// The member with the faulty clock.
+const FAULTY: usize = 0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Broken {
-    Nothing,
-    /// A leader goes by its own clock (P25).
+enum Bug {
+    None,
+    /// The leader uses its own clock (P25).
     OwnClock,
-    /// It goes by those that it knows, however few.
+    /// The leader takes the median without waiting for a quorum of clocks.
     NoQuorum,
-    /// Of two in the middle it takes the later one.
-    Later,
+    /// The leader takes the upper median.
+    UpperMedian,
 }
 
-struct World {
+struct ClockModel {
     members: usize,
-    broken: Broken,
+    bug: Bug,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Group {
     now: u8,
-    /// What the wrong clock shows.
-    wrong: u8,
+    /// The time on the faulty clock.
+    faulty_time: u8,
     leader: usize,
-    /// The clocks as the leader has heard them. They run on there.
-    heard: Vec<Option<u8>>,
+    /// The leader's estimate of each clock, which advances with true time.
+    reports: Vec<Option<u8>>,
     stamped: u8,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Tick,
-    Turn(u8),
-    Hear(usize),
+    SetClock(u8),
+    Report(usize),
     Lead(usize),
     Stamp,
 }
 
 impl Group {
-    fn hear(&mut self, member: usize) {
-        self.heard[member] = Some(if member == WRONG { self.wrong } else { self.now });
+    fn receive_report(&mut self, member: usize) {
+        self.reports[member] = Some(if member == FAULTY { self.faulty_time } else { self.now });
     }
 }
 
-impl World {
+impl ClockModel {
     fn time(&self, group: &Group) -> Option<u8> {
-        let mut known: Vec<u8> = group.heard.iter().flatten().copied().collect();
+        let mut known: Vec<u8> = group.reports.iter().flatten().copied().collect();
         known.sort_unstable();
-        let middle = known[(known.len() - usize::from(self.broken != Broken::Later)) / 2];
-        match self.broken {
-            Broken::OwnClock => group.heard[group.leader],
-            Broken::NoQuorum => Some(middle),
-            _ => (known.len() > self.members / 2).then_some(middle),
+        let median = known[(known.len() - usize::from(self.bug != Bug::UpperMedian)) / 2];
+        match self.bug {
+            Bug::OwnClock => group.reports[group.leader],
+            Bug::NoQuorum => Some(median),
+            _ => (known.len() > self.members / 2).then_some(median),
         }
     }
 }
 
 const NOT_AHEAD: &str = "the group's time is not ahead";
 
-impl Model for World {
+impl Model for ClockModel {
     type State = Group;
     type Action = Step;
 
     fn init_states(&self) -> Vec<Group> {
-        vec![Group { now: 0, wrong: 0, leader: 0, heard: vec![None; self.members], stamped: 0 }]
+        vec![Group { now: 0, faulty_time: 0, leader: 0, reports: vec![None; self.members], stamped: 0 }]
     }
 
     fn actions(&self, group: &Group, steps: &mut Vec<Step>) {
         steps.extend((group.now < END).then_some(Step::Tick));
-        steps.extend([Step::Stamp, Step::Turn(0), Step::Turn(group.now), Step::Turn(AHEAD)]);
-        steps.extend((0..self.members).flat_map(|member| [Step::Hear(member), Step::Lead(member)]));
+        steps.extend([Step::Stamp, Step::SetClock(0), Step::SetClock(group.now), Step::SetClock(FAR_AHEAD)]);
+        steps.extend((0..self.members).flat_map(|member| [Step::Report(member), Step::Lead(member)]));
     }
 
     fn next_state(&self, last: &Group, step: Step) -> Option<Group> {
         let mut group = last.clone();
         match step {
             Step::Tick => group
-                .heard
+                .reports
                 .iter_mut()
                 .flatten()
-                .chain([&mut group.now, &mut group.wrong])
+                .chain([&mut group.now, &mut group.faulty_time])
                 .for_each(|time| *time += 1),
-            Step::Turn(to) => group.wrong = to,
-            Step::Hear(member) => group.hear(member),
-            Step::Lead(member) => (group.leader, group.heard) = (member, vec![None; self.members]),
+            Step::SetClock(to) => group.faulty_time = to,
+            Step::Report(member) => group.receive_report(member),
+            Step::Lead(member) => (group.leader, group.reports) = (member, vec![None; self.members]),
             Step::Stamp => {
-                group.hear(group.leader);
+                group.receive_report(group.leader);
                 group.stamped = group.stamped.max(self.time(&group)?);
             }
         }
@@ -102,22 +102,22 @@ impl Model for World {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(NOT_AHEAD, |_, group: &Group| group.stamped <= group.now),
-            Property::sometimes("the time goes on", |_, group: &Group| group.stamped == END),
+            Property::sometimes("cluster time advances", |_, group: &Group| group.stamped == END),
         ]
     }
 }
 
 #[test]
-fn one_wrong_clock_carries_no_group_away() {
+fn one_faulty_clock_cannot_advance_cluster_time() {
     for members in 2..=5 {
-        World { members, broken: Broken::Nothing }.checker().spawn_bfs().join().assert_properties();
+        ClockModel { members, bug: Bug::None }.checker().spawn_bfs().join().assert_properties();
     }
 }
 
 #[test]
-fn each_other_way_to_choose_does() {
-    for broken in [Broken::OwnClock, Broken::NoQuorum, Broken::Later] {
-        let search = World { members: 3, broken }.checker().spawn_bfs().join();
-        assert!(search.discovery(NOT_AHEAD).is_some(), "{broken:?} is not noticed");
+fn planted_bugs_are_detected() {
+    for bug in [Bug::OwnClock, Bug::NoQuorum, Bug::UpperMedian] {
+        let search = ClockModel { members: 3, bug }.checker().spawn_bfs().join();
+        assert!(search.discovery(NOT_AHEAD).is_some(), "{bug:?} is not noticed");
     }
 }

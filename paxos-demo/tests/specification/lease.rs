@@ -1,54 +1,54 @@
-//! Read leases (L12): a world of its own, for it needs the time and nothing of what is ordered.
+//! A separate model of read leases (L12), which has time but no log contents.
 //!
-//! All clocks show the same time here; what they may differ by is taken off a lease beforehand. Packets take any time, and any replica
-//! leaves its view whenever it likes.
+//! All clocks agree, because the implementation subtracts their possible drift from the lease. Packets can be
+//! delayed arbitrarily, and any replica may leave its view at any time.
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
-/// How long a vow lasts.
-const VOW: u8 = 2;
+/// The duration of a lease grant.
+const GRANT_TICKS: u8 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Broken {
-    Nothing,
-    /// A lease counts from when its acks are seen (P18).
+enum Bug {
+    None,
+    /// The lease starts when the acks arrive (P18).
     FromAcks,
-    /// It counts from when the op was sent again.
+    /// The lease starts at a retransmission of the op.
     FromResend,
-    /// Members vote whatever they owe (P19).
-    NoVows,
-    /// One that was started again owes nothing.
-    NewLifeIsFree,
-    /// What is heard a second time is no reason to vow, but what opens the gate anew is: here it is not.
-    OpeningIsFree,
+    /// Members vote despite their grants (P19).
+    IgnoresGrants,
+    /// A restarted member forgets its grant.
+    RestartForgetsGrant,
+    /// Entering a view acknowledges its ops without granting a lease.
+    NoGrantOnStartView,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Place {
-    Leads,
-    /// And heard its leader then.
-    Follows(u8),
-    Between,
+enum Role {
+    Leader,
+    /// With the time of the last new op from the leader.
+    Follower(u8),
+    ViewChange,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Replica {
     view: usize,
-    place: Place,
-    /// To the leader of which view it owes something, and until when.
-    owes: Option<usize>,
-    until: u8,
+    role: Role,
+    /// The view whose leader holds this replica's grant.
+    granted_to: Option<usize>,
+    grant_expiry: u8,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct View {
-    begun: bool,
+    started: bool,
     votes: Vec<bool>,
-    /// When each op of its leader left.
+    /// The time at which the leader sent each op.
     sent: Vec<u8>,
     /// Ops that each member acknowledged.
     acked: Vec<usize>,
-    /// Until when its leader answers reads by itself.
+    /// The expiry of the leader's lease.
     lease: u8,
 }
 
@@ -65,25 +65,25 @@ enum Step {
     Wait,
     Send(usize),
     Resend(usize),
-    Hear(usize),
-    Lend(usize),
-    Leave(usize),
+    Receive(usize),
+    ExtendLease(usize),
+    LeaveView(usize),
     Vote(usize),
-    Begin(usize),
+    StartView(usize),
     Follow(usize, usize),
     Restart(usize),
 }
 
-struct World {
+struct LeaseModel {
     replicas: usize,
     views: usize,
     ops: usize,
     time: u8,
     restarts: u8,
-    broken: Broken,
+    bug: Bug,
 }
 
-impl World {
+impl LeaseModel {
     fn quorum(&self) -> usize {
         self.replicas / 2 + 1
     }
@@ -94,32 +94,36 @@ impl World {
 
     fn leads(&self, group: &Group, view: usize) -> bool {
         let leader = &group.replicas[self.leader(view)];
-        leader.view == view && leader.place == Place::Leads
+        leader.view == view && leader.role == Role::Leader
     }
 
-    /// Whether a view's leader answers reads by itself now.
-    fn lends(&self, group: &Group, view: usize) -> bool {
+    /// Returns whether a view's leader may serve reads locally now.
+    fn holds_lease(&self, group: &Group, view: usize) -> bool {
         self.leads(group, view) && group.now < group.views[view].lease
     }
 
-    fn is_free(&self, group: &Group, at: usize) -> bool {
+    fn may_vote(&self, group: &Group, at: usize) -> bool {
         let replica = &group.replicas[at];
-        let is_forgiven = |view: usize| group.replicas[self.leader(view)].view > view;
-        self.broken == Broken::NoVows || group.now >= replica.until || replica.owes.is_some_and(is_forgiven)
+        let leader_has_left = |view: usize| group.replicas[self.leader(view)].view > view;
+        self.bug == Bug::IgnoresGrants
+            || group.now >= replica.grant_expiry
+            || replica.granted_to.is_some_and(leader_has_left)
     }
 
-    fn lend(&self, group: &mut Group, view: usize) -> bool {
+    fn extend_lease(&self, group: &mut Group, view: usize) -> bool {
         let now = group.now;
         let view = &mut group.views[view];
-        let held = |op: usize| view.acked.iter().filter(|acked| **acked > op).count() + 1;
-        let Some(op) = (0..view.sent.len()).rev().find(|op| held(*op) >= self.quorum()) else { return false };
-        let from = if self.broken == Broken::FromAcks { now } else { view.sent[op] };
-        view.lease = view.lease.max(from + VOW);
+        let holders = |op: usize| view.acked.iter().filter(|acked| **acked > op).count() + 1;
+        let Some(op) = (0..view.sent.len()).rev().find(|op| holders(*op) >= self.quorum()) else {
+            return false;
+        };
+        let from = if self.bug == Bug::FromAcks { now } else { view.sent[op] };
+        view.lease = view.lease.max(from + GRANT_TICKS);
         true
     }
 
-    /// Whether the step is possible; if so it is made.
-    fn take(&self, group: &mut Group, step: Step) -> bool {
+    /// Applies a step and returns whether it was enabled. If not, `group` must be discarded.
+    fn try_apply(&self, group: &mut Group, step: Step) -> bool {
         let now = group.now;
         match step {
             Step::Wait => {
@@ -133,85 +137,87 @@ impl World {
             Step::Resend(view) => {
                 let leads = self.leads(group, view);
                 let last = group.views[view].sent.last_mut();
-                self.broken == Broken::FromResend && leads && last.map(|sent| *sent = now).is_some()
+                self.bug == Bug::FromResend && leads && last.map(|sent| *sent = now).is_some()
             }
-            // The newest op, whenever it was sent: an older one says nothing new.
-            Step::Hear(at) => {
+            // Deliver only the newest op, because acks are cumulative.
+            Step::Receive(at) => {
                 let replica = &mut group.replicas[at];
                 let view = &mut group.views[replica.view];
                 let is_new = view.sent.len() > view.acked[at];
-                let follows = matches!(replica.place, Place::Follows(_));
+                let follows = matches!(replica.role, Role::Follower(_));
                 if is_new && follows {
-                    replica.place = Place::Follows(now);
+                    replica.role = Role::Follower(now);
                     view.acked[at] = view.sent.len();
                 }
                 is_new && follows
             }
-            Step::Lend(view) => self.leads(group, view) && self.lend(group, view),
-            Step::Leave(at) => {
+            Step::ExtendLease(view) => self.leads(group, view) && self.extend_lease(group, view),
+            Step::LeaveView(at) => {
                 let replica = &mut group.replicas[at];
-                if let Place::Follows(heard_at) = replica.place {
-                    (replica.owes, replica.until) = (Some(replica.view), heard_at + VOW);
+                if let Role::Follower(received_at) = replica.role {
+                    (replica.granted_to, replica.grant_expiry) =
+                        (Some(replica.view), received_at + GRANT_TICKS);
                 }
-                (replica.view, replica.place) = (replica.view + 1, Place::Between);
+                (replica.view, replica.role) = (replica.view + 1, Role::ViewChange);
                 replica.view < self.views
             }
             Step::Vote(at) => {
-                let Replica { view, place, .. } = group.replicas[at];
+                let Replica { view, role, .. } = group.replicas[at];
                 group.views[view].votes[at] = true;
-                place == Place::Between && self.is_free(group, at)
+                role == Role::ViewChange && self.may_vote(group, at)
             }
-            Step::Begin(view) => {
+            Step::StartView(view) => {
                 let leader = &mut group.replicas[self.leader(view)];
                 let votes = group.views[view].votes.iter().filter(|vote| **vote).count();
-                let can = leader.view == view && leader.place == Place::Between && votes >= self.quorum();
-                (leader.place, leader.until) = (Place::Leads, 0);
-                group.views[view].begun = true;
-                can
+                let enabled =
+                    leader.view == view && leader.role == Role::ViewChange && votes >= self.quorum();
+                (leader.role, leader.grant_expiry) = (Role::Leader, 0);
+                group.views[view].started = true;
+                enabled
             }
-            // All that its leader has sent comes along.
+            // The follower receives all ops that the leader has sent.
             Step::Follow(at, view) => {
                 let ops = group.views[view].sent.len();
                 let replica = &mut group.replicas[at];
-                let can = group.views[view].begun
+                let enabled = group.views[view].started
                     && at != self.leader(view)
-                    && (replica.view < view || replica.view == view && replica.place == Place::Between);
-                let heard_at = if self.broken == Broken::OpeningIsFree { 0 } else { now };
-                (replica.view, replica.place, replica.until) = (view, Place::Follows(heard_at), 0);
+                    && (replica.view < view || replica.view == view && replica.role == Role::ViewChange);
+                let received_at = if self.bug == Bug::NoGrantOnStartView { 0 } else { now };
+                (replica.view, replica.role, replica.grant_expiry) = (view, Role::Follower(received_at), 0);
                 group.views[view].acked[at] = ops;
-                can
+                enabled
             }
             Step::Restart(at) => {
                 group.restarts += 1;
                 let replica = &mut group.replicas[at];
-                (replica.owes, replica.until) = match replica.place {
-                    _ if self.broken == Broken::NewLifeIsFree => (None, 0),
-                    Place::Leads => (None, 0),
-                    Place::Follows(_) => (Some(replica.view), now + VOW),
-                    Place::Between => (replica.owes, now + VOW),
+                (replica.granted_to, replica.grant_expiry) = match replica.role {
+                    _ if self.bug == Bug::RestartForgetsGrant => (None, 0),
+                    Role::Leader => (None, 0),
+                    Role::Follower(_) => (Some(replica.view), now + GRANT_TICKS),
+                    Role::ViewChange => (replica.granted_to, now + GRANT_TICKS),
                 };
-                // L11: never again as the leader of the same view.
+                // L11: a restarted leader never resumes its view.
                 replica.view += usize::from(self.leader(replica.view) == at);
-                replica.place = Place::Between;
+                replica.role = Role::ViewChange;
                 replica.view < self.views && group.restarts <= self.restarts
             }
         }
     }
 }
 
-impl Model for World {
+impl Model for LeaseModel {
     type State = Group;
     type Action = Step;
 
     fn init_states(&self) -> Vec<Group> {
         let replica = |at| Replica {
             view: 0,
-            place: if at == 0 { Place::Leads } else { Place::Follows(0) },
-            owes: None,
-            until: 0,
+            role: if at == 0 { Role::Leader } else { Role::Follower(0) },
+            granted_to: None,
+            grant_expiry: 0,
         };
         let view = |view| View {
-            begun: view == 0,
+            started: view == 0,
             votes: vec![false; self.replicas],
             sent: Vec::new(),
             acked: vec![0; self.replicas],
@@ -224,48 +230,53 @@ impl Model for World {
     fn actions(&self, _: &Group, steps: &mut Vec<Step>) {
         steps.push(Step::Wait);
         for view in 0..self.views {
-            steps.extend([Step::Send(view), Step::Resend(view), Step::Lend(view), Step::Begin(view)]);
+            steps.extend([
+                Step::Send(view),
+                Step::Resend(view),
+                Step::ExtendLease(view),
+                Step::StartView(view),
+            ]);
             steps.extend((0..self.replicas).map(|at| Step::Follow(at, view)));
         }
         for at in 0..self.replicas {
-            steps.extend([Step::Hear(at), Step::Leave(at), Step::Vote(at), Step::Restart(at)]);
+            steps.extend([Step::Receive(at), Step::LeaveView(at), Step::Vote(at), Step::Restart(at)]);
         }
     }
 
     fn next_state(&self, last: &Group, step: Step) -> Option<Group> {
         let mut group = last.clone();
-        (self.take(&mut group, step) && group != *last).then_some(group)
+        (self.try_apply(&mut group, step) && group != *last).then_some(group)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(ALONE, |world: &Self, group: &Group| {
-                let begun = group.views.iter().rposition(|view| view.begun).unwrap_or(0);
-                (0..begun).all(|view| !world.lends(group, view))
+            Property::always(ONLY_LATEST_LEADER, |model: &Self, group: &Group| {
+                let started = group.views.iter().rposition(|view| view.started).unwrap_or(0);
+                (0..started).all(|view| !model.holds_lease(group, view))
             }),
-            Property::sometimes("a later leader reads by itself", |world: &Self, group: &Group| {
-                world.lends(group, world.views - 1)
+            Property::sometimes("a later leader holds a lease", |model: &Self, group: &Group| {
+                model.holds_lease(group, model.views - 1)
             }),
         ]
     }
 }
 
-const ALONE: &str = "who reads by itself is the last leader";
+const ONLY_LATEST_LEADER: &str = "only the latest leader holds a lease";
 
-const THREE: World = World { replicas: 3, views: 2, ops: 1, time: 4, restarts: 1, broken: Broken::Nothing };
+const THREE: LeaseModel = LeaseModel { replicas: 3, views: 2, ops: 1, time: 4, restarts: 1, bug: Bug::None };
 
 #[test]
-fn only_the_last_leader_reads_by_itself() {
+fn only_latest_leader_holds_lease() {
     crate::search(THREE);
 }
 
 #[test]
-fn each_broken_promise_is_noticed() {
-    use Broken::{FromAcks, FromResend, NewLifeIsFree, NoVows, OpeningIsFree};
-    for broken in [FromAcks, FromResend, NoVows, NewLifeIsFree, OpeningIsFree] {
-        let only = HasDiscoveries::AnyOf([ALONE].into());
-        let search = World { broken, ..THREE }.checker().finish_when(only).spawn_bfs().join();
-        let story = search.discovery(ALONE).unwrap_or_else(|| panic!("{broken:?} is not noticed"));
-        println!("{broken:?}: {:?}", story.into_actions());
+fn planted_bugs_are_detected() {
+    use Bug::{FromAcks, FromResend, IgnoresGrants, NoGrantOnStartView, RestartForgetsGrant};
+    for bug in [FromAcks, FromResend, IgnoresGrants, RestartForgetsGrant, NoGrantOnStartView] {
+        let only = HasDiscoveries::AnyOf([ONLY_LATEST_LEADER].into());
+        let search = LeaseModel { bug, ..THREE }.checker().finish_when(only).spawn_bfs().join();
+        let path = search.discovery(ONLY_LATEST_LEADER).unwrap_or_else(|| panic!("{bug:?} is not noticed"));
+        println!("{bug:?}: {:?}", path.into_actions());
     }
 }

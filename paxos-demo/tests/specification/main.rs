@@ -1,37 +1,36 @@
-//! The rules of the fast path as a small transition system, searched exhaustively: the specification.
+//! The specification of the fast path: a small transition system, model-checked exhaustively.
 //!
-//! It is written from the rules alone and knows nothing of the implementation. Read it in this order:
-//! [`state`] (two halves of a replica), [`network`] (messages), [`kernel`] (F0 to F9, U1, U2), [`process`] (U3 to
-//! U8, L1 to L11, D3, D4), [`specification`] (which steps there are), [`properties`] (C1 to C8). [`bounds`] says
-//! how large a world is searched; [`plants`] breaks one rule at a time, and some property must notice.
+//! It is written from the safety rules and shares no code with the implementation. Read it in this order:
+//! [`state`] (the two halves of a replica), [`network`] (messages), [`kernel`] (F0 to F9, U1, U2),
+//! [`process`] (U3 to U8, L1 to L11, D3, D4), [`specification`] (actions), [`properties`] (C1 to C8).
+//! [`bounds`] limits the state space. [`planted_bugs`] breaks one rule at a time, which must violate a
+//! property.
 //!
-//! What is abstracted, and why nothing is lost by it:
+//! The model makes these abstractions:
 //!
-//! - *The network* is a set that only grows. What is never delivered is lost; the rest comes in any order and as
-//!   often as it likes.
-//! - *Commit numbers* are no message. A leader commits as soon as the acks that were sent allow it: whoever counts
-//!   later, or hears fewer acks, commits a part of that. A follower applies what its leader committed in the
-//!   same view, which [`properties::C1_KEPT`] looks at directly.
-//! - *Values* are named by their proposer. No clients, no sessions, no payloads.
-//! - *StartViewChange* goes out with DoViewChange and says nothing that it does not.
-//! - *Time* does not exist: any replica may suspect its leader, or crash, at any moment. So nothing is said about
-//!   progress. Read leases need it, and are a world of their own ([`lease`]).
-//! - *Reads* change nothing. Those of followers are a world of their own, too ([`tails`]).
-//! - *Who votes* never changes, but in a world of its own ([`voters`]).
-//! - *One opening a view*: a leader does not freeze and reopen within its view.
+//! - *The network* is a set that only grows. A message is delivered in any order, repeatedly, or never.
+//! - *Commit numbers* are not sent. A leader commits as soon as the sent acks allow; a real leader
+//!   commits a prefix of that. [`properties::C1_KEPT`] directly checks what followers would apply.
+//! - *Values* are identified by their proposer. There are no clients, sessions or payloads.
+//! - *StartViewChange* is merged into DoViewChange, which carries the same information.
+//! - *Time* is absent: any replica may suspect its leader or crash at any moment, so liveness is
+//!   not checked. Read leases have a separate model ([`lease`]).
+//! - *Reads* change no state. Follower reads have a separate model ([`quorum_read`]).
+//! - *Voters* are fixed. Membership changes have a separate model ([`voters`]).
+//! - *Each view has one leader epoch*: a leader does not freeze and reopen within its view.
 
 mod bounds;
 mod clocks;
-mod founding;
+mod cluster_id;
 mod kernel;
 mod lease;
 mod network;
-mod plants;
+mod planted_bugs;
 mod process;
 mod properties;
+mod quorum_read;
 mod specification;
 mod state;
-mod tails;
 mod voters;
 
 use std::fmt::Debug;
@@ -40,12 +39,12 @@ use std::num::NonZeroUsize;
 
 use bounds::Bounds;
 use electrode_testkit::{by_tier, is_full_tier};
-use plants::{EXPECTED, Expected};
+use planted_bugs::{EXPECTED, Expected};
 use properties::C1_KEPT;
 use specification::{Action, Specification};
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
-/// Searches a whole world: nothing that must hold is violated, and everything that must happen somewhere does.
+/// Checks all properties of the specification within `bounds`.
 fn holds(name: &str, bounds: Bounds) {
     print!("{name}: ");
     search(Specification { bounds });
@@ -70,9 +69,9 @@ where
     }
 }
 
-/// The steps to a violation, if there is one within `steps` of them.
-fn violated(bounds: Bounds, property: &'static str, steps: usize) -> Option<Vec<Action>> {
-    // The checker counts states, and does not look at the last.
+/// Returns a counterexample of at most `steps` actions, if there is one.
+fn counterexample(bounds: Bounds, property: &'static str, steps: usize) -> Option<Vec<Action>> {
+    // The depth counts states, and the checker does not evaluate the last one.
     let depth = NonZeroUsize::new(steps + 2).expect("not zero");
     let only = HasDiscoveries::AnyOf([property].into());
     let checker = Specification { bounds }.checker().finish_when(only).target_max_depth(depth.get());
@@ -88,8 +87,8 @@ fn holds_with_loss_duplication_and_reordering() {
 }
 
 #[test]
-fn holds_when_programs_stop_between_any_two_steps() {
-    holds("programs on two CPUs", Bounds::STEPS);
+fn holds_with_preempted_programs() {
+    holds("programs on two CPUs", Bounds::PREEMPTION);
 }
 
 #[test]
@@ -99,37 +98,37 @@ fn holds_when_memory_is_lost() {
 }
 
 #[test]
-fn holds_when_what_was_not_synced_is_lost() {
+fn holds_when_unsynced_writes_are_lost() {
     holds("two crashes, disk", Bounds::DISK);
-    holds("an older copy of a disk, one op", Bounds { ops: 1, ..Bounds::COPIES });
+    holds("an older copy of a disk, one op", Bounds { ops: 1, ..Bounds::ROLLBACK });
 }
 
 #[test]
 #[ignore = "minutes, and more memory: see paper-notes/safety.md"]
-fn holds_in_larger_worlds() {
+fn holds_with_larger_bounds() {
     holds("two crashes", Bounds { restarts: 2, ..Bounds::CRASHES });
     holds("a crash, three views", Bounds { views: 3, ..Bounds::CRASHES });
     holds("a crash, three views, disk", Bounds { views: 3, restarts: 1, ..Bounds::DISK });
-    holds("an older copy of a disk", Bounds::COPIES);
+    holds("an older copy of a disk", Bounds::ROLLBACK);
     holds("five replicas, three views, one op", Bounds { replicas: 5, ops: 1, views: 3, ..Bounds::SMALL });
 }
 
 /// Each planted bug violates its property within the recorded number of steps. The full tier also checks that no shorter
 /// path does, and that the bug loses a committed op.
 #[test]
-fn planted_bugs_are_noticed() {
-    for Expected { plant, bounds, noticed: (property, steps), lost } in EXPECTED {
+fn planted_bugs_are_detected() {
+    for Expected { bug, bounds, violation: (property, steps), lost } in EXPECTED {
         let claims =
             [Some((*property, *steps)), lost.filter(|_| is_full_tier()).map(|steps| (C1_KEPT, steps))];
         for (property, steps) in claims.into_iter().flatten() {
-            let Some(story) = violated(*bounds, property, steps) else {
-                panic!("{plant:?} is not noticed by \"{property}\" within {steps} steps");
+            let Some(path) = counterexample(*bounds, property, steps) else {
+                panic!("{bug:?} is not noticed by \"{property}\" within {steps} steps");
             };
-            println!("{plant:?}: {property}");
-            story.iter().for_each(|action| println!("    {action:?}"));
+            println!("{bug:?}: {property}");
+            path.iter().for_each(|action| println!("    {action:?}"));
             if is_full_tier() {
-                let sooner = violated(*bounds, property, steps - 1).map(|story| story.len());
-                assert_eq!(sooner, None, "{plant:?} is noticed by \"{property}\" sooner");
+                let shorter = counterexample(*bounds, property, steps - 1).map(|path| path.len());
+                assert_eq!(shorter, None, "{bug:?} is noticed by \"{property}\" sooner");
             }
         }
     }

@@ -3,35 +3,35 @@
 //! Every message that was ever sent can be delivered at any time, any number of times, or never. So loss,
 //! duplication and reordering need no steps of their own.
 
-use crate::state::{Id, Life, Log, Op, Value, View};
+use crate::state::{Id, Incarnation, Log, Op, Value, View};
 
-/// Leader to all: log this.
+/// The leader's request to append an op.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Prepare {
     pub from: Id,
     pub view: View,
-    pub opening: Life,
+    pub leader_epoch: Incarnation,
     pub op: Op,
     pub value: Value,
 }
 
-/// "I hold 1..=op as this opening of this view's leader ordered them" (F9).
+/// A cumulative ack of ops `1..=op`, as ordered in this view and leader epoch (F9).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Ack {
     pub from: Id,
-    pub life: Life,
+    pub incarnation: Incarnation,
     pub view: View,
-    pub opening: Life,
+    pub leader_epoch: Incarnation,
     pub op: Op,
     /// The source address is that of `from`.
     pub genuine: bool,
 }
 
-/// DoViewChange: the vote for a new view. (StartViewChange is sent with it and says nothing that it does not.)
+/// DoViewChange: the vote for a new view. It also stands for StartViewChange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Vote {
     pub from: Id,
-    pub life: Life,
+    pub incarnation: Incarnation,
     pub view: View,
     pub last_normal_view: View,
     pub log: Log,
@@ -42,7 +42,7 @@ pub struct Vote {
 pub struct Offer {
     pub kind: OfferKind,
     pub view: View,
-    pub opening: Life,
+    pub leader_epoch: Incarnation,
     pub log: Log,
 }
 
@@ -54,14 +54,14 @@ pub enum OfferKind {
     State,
 }
 
-/// Answer to a Recovery. The nonce of the question is the life that asks.
+/// A response to a Recovery request, whose nonce is the requester's incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Answer {
+pub struct RecoveryResponse {
     pub from: Id,
     pub to: Id,
-    pub life: Life,
+    pub incarnation: Incarnation,
     pub view: View,
-    pub opening: Life,
+    pub leader_epoch: Incarnation,
     /// Only the view's leader sends its log.
     pub log: Option<Log>,
 }
@@ -72,24 +72,23 @@ pub struct Network {
     acks: Vec<Ack>,
     votes: Vec<Vote>,
     offers: Vec<Offer>,
-    answers: Vec<Answer>,
+    responses: Vec<RecoveryResponse>,
 }
 
-/// No replica has this number.
-const STRANGER: Id = 9;
+const NON_MEMBER: Id = 9;
 
 impl Network {
-    /// Nobody has sent anything, but for an attacker (A7): a Prepare whose source is not the leader's, an ack
-    /// that claims to be a member's, and one of no member.
+    /// Returns a network with only forged messages (A7): a Prepare from a non-leader, a spoofed ack of a
+    /// member, and an ack of a non-member.
     pub fn with_forgeries() -> Self {
-        let forged = Value { op: 1, view: 0, life: 0 };
-        let ack = |from| Ack { from, life: 1, view: 0, opening: 1, op: 1, genuine: false };
+        let forged = Value { op: 1, view: 0, incarnation: 0 };
+        let ack = |from| Ack { from, incarnation: 1, view: 0, leader_epoch: 1, op: 1, genuine: false };
         Self {
-            prepares: vec![Prepare { from: STRANGER, view: 0, opening: 1, op: 1, value: forged }],
-            acks: vec![ack(2), ack(STRANGER)],
+            prepares: vec![Prepare { from: NON_MEMBER, view: 0, leader_epoch: 1, op: 1, value: forged }],
+            acks: vec![ack(2), ack(NON_MEMBER)],
             votes: Vec::new(),
             offers: Vec::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
         }
     }
 
@@ -97,7 +96,7 @@ impl Network {
         &self.prepares
     }
 
-    /// All acks, of which the cumulative ones stand for the smaller ones before them.
+    /// Returns all acks. Each one also covers the earlier ops.
     pub fn acks(&self) -> &[Ack] {
         &self.acks
     }
@@ -110,16 +109,15 @@ impl Network {
         &self.offers
     }
 
-    pub fn answers(&self) -> &[Answer] {
-        &self.answers
+    pub fn responses(&self) -> &[RecoveryResponse] {
+        &self.responses
     }
 
     pub fn send_prepare(&mut self, prepare: Prepare) {
         insert(&mut self.prepares, prepare);
     }
 
-    /// Acks are cumulative: only the highest of an opening is kept, for a leader that hears it needs no other,
-    /// and a leader that hears none is a leader that did not look.
+    /// Keeps only a sender's highest ack per leader epoch. Acks are cumulative, so the lower ones enable nothing more.
     pub fn send_ack(&mut self, ack: Ack) {
         let same = |other: &Ack| Ack { op: ack.op, ..*other } == ack;
         match self.acks.iter_mut().find(|other| same(other)) {
@@ -136,28 +134,32 @@ impl Network {
         insert(&mut self.offers, offer);
     }
 
-    pub fn send_answer(&mut self, answer: Answer) {
-        insert(&mut self.answers, answer);
+    pub fn send_response(&mut self, response: RecoveryResponse) {
+        insert(&mut self.responses, response);
     }
 
-    /// What that opening of a view's leader ordered at `op`: inherited with the view, or proposed in it.
-    pub fn ordered(&self, view: View, opening: Life, op: Op) -> Option<Value> {
+    /// Returns the value that the leader of this view and epoch has at `op`, whether inherited or proposed.
+    pub fn ordered(&self, view: View, leader_epoch: Incarnation, op: Op) -> Option<Value> {
         let started = self
             .offers
             .iter()
-            .find(|offer| (offer.kind, offer.view, offer.opening) == (OfferKind::Start, view, opening))
+            .find(|offer| {
+                (offer.kind, offer.view, offer.leader_epoch) == (OfferKind::Start, view, leader_epoch)
+            })
             .and_then(|offer| offer.log.get(op));
         let proposed = || {
-            let one = |p: &&Prepare| (p.view, p.opening, p.op) == (view, opening, op) && p.from != STRANGER;
-            self.prepares.iter().find(one).map(|prepare| prepare.value)
+            let matches = |p: &&Prepare| {
+                (p.view, p.leader_epoch, p.op) == (view, leader_epoch, op) && p.from != NON_MEMBER
+            };
+            self.prepares.iter().find(matches).map(|prepare| prepare.value)
         };
         started.or_else(proposed)
     }
 }
 
-/// Into a sorted set without duplicates.
+/// Inserts into a sorted set.
 fn insert<T: Ord>(set: &mut Vec<T>, message: T) {
-    if let Err(place) = set.binary_search(&message) {
-        set.insert(place, message);
+    if let Err(index) = set.binary_search(&message) {
+        set.insert(index, message);
     }
 }

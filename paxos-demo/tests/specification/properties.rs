@@ -1,4 +1,4 @@
-//! What must hold in every state (C1 to C8), and what must happen somewhere, or nothing was searched.
+//! The invariants C1 to C8, and reachability properties that show that the search is not vacuous.
 
 use stateright::Property;
 
@@ -21,7 +21,7 @@ pub const INHERITED: &str = "an inherited op is committed";
 pub const CUT_OFF: &str = "a freeze cuts off an append";
 pub const RETURNED: &str = "a replica that crashed acks again";
 
-/// What a search within these bounds must show.
+/// Returns the properties that apply within `bounds`.
 pub fn all(bounds: &Bounds) -> Vec<Property<Specification>> {
     let mut all = vec![
         Property::always(C1, |_, state| one_value_per_committed_op(state)),
@@ -47,7 +47,7 @@ pub fn all(bounds: &Bounds) -> Vec<Property<Specification>> {
     }
     if bounds.restarts > 0 {
         all.push(Property::sometimes(RETURNED, |_, state: &State| {
-            state.network.acks().iter().any(|ack| ack.life > 1)
+            state.network.acks().iter().any(|ack| ack.incarnation > 1)
         }));
     }
     all
@@ -58,7 +58,7 @@ fn one_value_per_committed_op(state: &State) -> bool {
     state.committed.iter().all(|commit| values(commit.op).all(|value| value == commit.value))
 }
 
-/// Whoever leads a later view has it, and nobody in the same view has something else.
+/// Every leader of a later view has each committed op, and no replica in the same view has a different value.
 fn committed_is_kept(state: &State) -> bool {
     let keeps = |replica: &Replica| {
         let normal = replica.process.status == Status::Normal;
@@ -74,19 +74,19 @@ fn committed_is_kept(state: &State) -> bool {
     state.replicas.iter().all(keeps)
 }
 
-/// As long as a replica lives in the view in which it acked, it holds what it acked.
+/// A replica holds the ops that it acked, as long as its view and incarnation are unchanged.
 fn acked_is_held(state: &State, disk: bool) -> bool {
     genuine(state).all(|ack| {
         let replica = state.at(ack.from);
-        let there = replica.process.status == Status::Normal
-            && (replica.process.view, replica.process.life) == (ack.view, ack.life);
+        let is_current = replica.process.status == Status::Normal
+            && (replica.process.view, replica.process.incarnation) == (ack.view, ack.incarnation);
         let held = |op| if disk { replica.disk.log.get(op) } else { held(replica, op) };
-        !there || (1..=ack.op).all(|op| held(op) == ordered(state, ack, op))
+        !is_current || (1..=ack.op).all(|op| held(op) == ordered(state, ack, op))
     })
 }
 
-/// A vote has all that its replica acked in its last normal view; and nothing is acked in a view between that one
-/// and the one voted for. Whether the ack or the vote came first does not matter.
+/// A vote contains every op that its sender acked in its last normal view, and the sender acks nothing
+/// between that view and the new one. The order of ack and vote does not matter.
 fn acked_is_in_the_vote(state: &State) -> bool {
     let fits = |ack: &Ack, vote: &Vote| {
         if ack.from != vote.from || ack.view >= vote.view || ack.view < vote.last_normal_view {
@@ -101,7 +101,7 @@ fn acked_is_in_the_vote(state: &State) -> bool {
 fn committed_has_a_quorum(state: &State) -> bool {
     state.committed.iter().all(|commit| {
         let acked = |ack: &&Ack| {
-            (ack.view, ack.opening) == (commit.view, commit.opening)
+            (ack.view, ack.leader_epoch) == (commit.view, commit.leader_epoch)
                 && ack.op >= commit.op
                 && ack.from != state.leader(commit.view)
         };
@@ -112,13 +112,14 @@ fn committed_has_a_quorum(state: &State) -> bool {
 }
 
 fn one_leader_commits_in_a_view(state: &State) -> bool {
-    let opening = |view: View| state.committed.iter().find(|c| c.view == view).map(|commit| commit.opening);
-    state.committed.iter().all(|commit| opening(commit.view) == Some(commit.opening))
+    let leader_epoch =
+        |view: View| state.committed.iter().find(|c| c.view == view).map(|commit| commit.leader_epoch);
+    state.committed.iter().all(|commit| leader_epoch(commit.view) == Some(commit.leader_epoch))
 }
 
 fn logs_have_no_holes(state: &State) -> bool {
-    let whole = |log: Log| (1..).zip(log.iter()).all(|(op, value)| value.op == op);
-    state.replicas.iter().all(|replica| whole(replica.process.log))
+    let is_contiguous = |log: Log| (1..).zip(log.iter()).all(|(op, value)| value.op == op);
+    state.replicas.iter().all(|replica| is_contiguous(replica.process.log))
 }
 
 /// Once a replica has frozen its gate and drained, nothing that it acked in its last normal view is missing.
@@ -126,8 +127,8 @@ fn acked_is_in_the_drain(state: &State) -> bool {
     genuine(state).all(|ack| {
         let Replica { kernel, process, .. } = state.at(ack.from);
         let drained = process.status == Status::ViewChange && kernel.gate.state == GateState::Frozen;
-        let concerns = drained && process.last_normal_view == ack.view;
-        !concerns || (1..=ack.op).all(|op| process.log.get(op) == ordered(state, ack, op))
+        let applies = drained && process.last_normal_view == ack.view;
+        !applies || (1..=ack.op).all(|op| process.log.get(op) == ordered(state, ack, op))
     })
 }
 
@@ -136,9 +137,9 @@ fn genuine(state: &State) -> impl Iterator<Item = &Ack> {
 }
 
 fn ordered(state: &State, ack: &Ack, op: Op) -> Option<Value> {
-    // Nothing ordered there: the ack promises what nobody asked for, and no log can hold it.
-    const NOTHING: Value = Value { op: 0, view: 0, life: 0 };
-    state.network.ordered(ack.view, ack.opening, op).or(Some(NOTHING))
+    // An ack for an op that was never proposed must match no log.
+    const NOTHING: Value = Value { op: 0, view: 0, incarnation: 0 };
+    state.network.ordered(ack.view, ack.leader_epoch, op).or(Some(NOTHING))
 }
 
 /// What a replica holds of an op, drained or not.

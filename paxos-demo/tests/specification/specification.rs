@@ -1,9 +1,9 @@
-//! The transition system: which steps there are in a state.
+//! The transition system: the actions of each state, and their effects.
 
 use stateright::{Model, Property};
 
 use crate::bounds::Bounds;
-use crate::network::{Answer, Offer, Prepare, Vote};
+use crate::network::{Offer, Prepare, RecoveryResponse, Vote};
 use crate::process::{normal, recovery, view_change};
 use crate::state::{Id, State, View};
 use crate::{kernel, properties};
@@ -17,30 +17,30 @@ pub struct Specification {
 pub enum Action {
     /// Kernel: a Prepare arrives.
     Arrive { at: Id, prepare: Prepare },
-    /// Kernel: a stopped program goes on.
+    /// Kernel: a preempted program executes its next step.
     Run { at: Id, cpu: usize },
-    /// Leader: gives the next op a value.
+    /// Leader: proposes the next op.
     Propose { at: Id },
     /// Process: drains the kernel's log.
     Drain { at: Id },
-    /// Process: takes the log over and appends a Prepare itself.
-    TakeOver { at: Id, prepare: Prepare },
+    /// Process: appends a Prepare on the slow path.
+    SlowAppend { at: Id, prepare: Prepare },
     /// Process: drains, syncs, acks.
     Sync { at: Id },
     /// Process: freezes, drains and votes.
     ChangeView { at: Id, to: View },
-    /// Process: has the votes and leads.
-    Lead { at: Id, with: Vec<Vote> },
+    /// Process: starts a view with these votes.
+    Lead { at: Id, votes: Vec<Vote> },
     /// Process: installs a log.
     Install { at: Id, offer: Offer },
-    /// Dies and comes back.
+    /// Crashes and restarts.
     Restart { at: Id },
-    /// Dies and comes back from an older copy of its disk.
+    /// Crashes and restarts from an older copy of its disk.
     Restore { at: Id },
-    /// Process: answers one that recovers.
-    Answer { from: Id, to: Id },
-    /// Process: has the answers and is normal again.
-    Recover { at: Id, answer: Answer },
+    /// Process: responds to a recovering replica.
+    Respond { from: Id, to: Id },
+    /// Process: completes recovery.
+    Recover { at: Id, response: RecoveryResponse },
 }
 
 impl Model for Specification {
@@ -48,7 +48,7 @@ impl Model for Specification {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        vec![State::formed(self.bounds.replicas, self.bounds.restarts)]
+        vec![State::initial(self.bounds.replicas, self.bounds.restarts)]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
@@ -57,7 +57,7 @@ impl Model for Specification {
             for &prepare in state.network.prepares() {
                 actions.push(Action::Arrive { at, prepare });
                 if bounds.slow_path {
-                    actions.push(Action::TakeOver { at, prepare });
+                    actions.push(Action::SlowAppend { at, prepare });
                 }
             }
             actions.extend((0..bounds.cpus).map(|cpu| Action::Run { at, cpu }));
@@ -70,23 +70,23 @@ impl Model for Specification {
             }
             actions.extend((1..bounds.views).map(|to| Action::ChangeView { at, to }));
             let elections = view_change::elections(bounds, state, at);
-            actions.extend(elections.into_iter().map(|with| Action::Lead { at, with }));
+            actions.extend(elections.into_iter().map(|votes| Action::Lead { at, votes }));
             actions.extend(state.network.offers().iter().map(|&offer| Action::Install { at, offer }));
             if state.restarts_left > 0 {
                 actions.push(Action::Restart { at });
-                if bounds.copies {
+                if bounds.rollbacks {
                     actions.push(Action::Restore { at });
                 }
             }
-            if bounds.restarts > 0 && (!bounds.is_disk() || bounds.copies) {
-                actions.extend(state.ids().map(|to| Action::Answer { from: at, to }));
-                let answers = state.network.answers().iter();
-                actions.extend(answers.map(|&answer| Action::Recover { at, answer }));
+            if bounds.restarts > 0 && (!bounds.is_disk() || bounds.rollbacks) {
+                actions.extend(state.ids().map(|to| Action::Respond { from: at, to }));
+                let responses = state.network.responses().iter();
+                actions.extend(responses.map(|&response| Action::Recover { at, response }));
             }
         }
     }
 
-    /// The step, if it changes anything.
+    /// Returns `None` if the action changes nothing.
     fn next_state(&self, last: &State, action: Action) -> Option<State> {
         let bounds = &self.bounds;
         let mut state = last.clone();
@@ -95,14 +95,14 @@ impl Model for Specification {
             Action::Run { at, cpu } => kernel::run(bounds, &mut state, at, cpu),
             Action::Propose { at } => normal::propose(bounds, &mut state, at),
             Action::Drain { at } => normal::drain(bounds, &mut state, at),
-            Action::TakeOver { at, prepare } => {
-                if !normal::take_over(bounds, &mut state, at, prepare) {
+            Action::SlowAppend { at, prepare } => {
+                if !normal::slow_append(bounds, &mut state, at, prepare) {
                     return None;
                 }
             }
             Action::Sync { at } => normal::sync(bounds, &mut state, at),
             Action::ChangeView { at, to } => view_change::change_view(bounds, &mut state, at, to),
-            Action::Lead { at, with } => view_change::lead(bounds, &mut state, at, &with),
+            Action::Lead { at, votes } => view_change::lead(bounds, &mut state, at, &votes),
             Action::Install { at, offer } => {
                 if !view_change::install(bounds, &mut state, at, offer) {
                     return None;
@@ -110,8 +110,8 @@ impl Model for Specification {
             }
             Action::Restart { at } => recovery::restart(bounds, &mut state, at),
             Action::Restore { at } => recovery::restore(bounds, &mut state, at),
-            Action::Answer { from, to } => recovery::answer(&mut state, from, to),
-            Action::Recover { at, answer } => recovery::recover(bounds, &mut state, at, answer),
+            Action::Respond { from, to } => recovery::respond(&mut state, from, to),
+            Action::Recover { at, response } => recovery::recover(bounds, &mut state, at, response),
         }
         normal::commit(bounds, &mut state);
         (state != *last).then_some(state)

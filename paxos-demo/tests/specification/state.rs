@@ -1,4 +1,4 @@
-//! What the model remembers: three small replicas, each a kernel half and a process half, and a network.
+//! The model's state: the network and the replicas, each with a kernel half, a process half and a disk.
 
 use crate::network::Network;
 
@@ -9,23 +9,23 @@ pub type View = u8;
 /// An op number, from 1.
 pub type Op = u8;
 /// A replica's incarnation, from 1.
-pub type Life = u8;
+pub type Incarnation = u8;
 
 /// Room in a [`Log`]: the two ops of the model, and one that only a planted bug writes.
 const LOG_MAX: usize = 3;
 
-/// What an op says. What clients asked for does not matter, so a value is named by who first proposed it.
+/// The content of an op, identified by its original proposer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Value {
     pub op: Op,
     pub view: View,
-    pub life: Life,
+    pub incarnation: Incarnation,
 }
 
 impl std::fmt::Debug for Value {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "op {} of view {}", self.op, self.view)?;
-        if self.life == 1 { Ok(()) } else { write!(f, " by life {}", self.life) }
+        if self.incarnation == 1 { Ok(()) } else { write!(f, " by incarnation {}", self.incarnation) }
     }
 }
 
@@ -64,7 +64,7 @@ impl std::fmt::Debug for Log {
     }
 }
 
-/// The switch that user space holds over the kernel.
+/// The mode that user space sets for the kernel programs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum GateState {
     /// The zero value (D1).
@@ -79,8 +79,7 @@ pub enum GateState {
 pub struct Gate {
     pub state: GateState,
     pub busy: bool,
-    /// Number of this opening. Only a program that was stopped half way can tell openings apart, so it counts
-    /// only where programs can be stopped.
+    /// Counts reopenings. Only a preempted program can observe it, so it is constant without preemption.
     pub epoch: u8,
     /// Last contiguous op in the kernel's log.
     pub tail: Op,
@@ -99,12 +98,12 @@ pub struct Kernel {
     pub gate: Gate,
     /// Configuration, changed only while the gate is frozen.
     pub view: View,
-    pub life: Life,
+    pub incarnation: Incarnation,
     /// Ops above the process's log; a slot is empty again once its op has been drained.
     pub slots: [Option<Slot>; LOG_MAX],
-    /// Programs that are under way, one a CPU.
+    /// The running program of each CPU.
     pub programs: [Option<crate::kernel::Program>; 2],
-    /// A cell that only the planted bugs A2 and A3 use.
+    /// A variable that only the planted bugs A2 and A3 use.
     pub scratch: Op,
 }
 
@@ -122,19 +121,19 @@ pub struct Process {
     pub view: View,
     /// The stored variable of U4.
     pub last_normal_view: View,
-    pub life: Life,
-    /// Which life of the leader opened the view: its leader epoch, which acks echo (F9, L2).
-    pub opening: Life,
-    /// What has been drained from the kernel, or was installed.
+    pub incarnation: Incarnation,
+    /// The incarnation of the leader that started the view, which acks echo (F9, L2).
+    pub leader_epoch: Incarnation,
+    /// The ops that were drained from the kernel or installed.
     pub log: Log,
 }
 
-/// What a crash leaves (D3). The log only in `disk` mode.
+/// The state that survives a crash (D3). The log is used only in `disk` mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Disk {
     pub view: View,
     pub last_normal_view: View,
-    pub life: Life,
+    pub incarnation: Incarnation,
     pub log: Log,
 }
 
@@ -145,13 +144,13 @@ pub struct Replica {
     pub disk: Disk,
 }
 
-/// An op became committed. The model keeps it outside of the replicas, which may forget.
+/// A record that an op was committed. It is kept outside the replicas, which can lose state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Commit {
     pub op: Op,
     pub value: Value,
     pub view: View,
-    pub opening: Life,
+    pub leader_epoch: Incarnation,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -164,21 +163,25 @@ pub struct State {
 }
 
 impl State {
-    /// View 0, as formed: replica 0 leads, the others follow, all logs are empty.
-    pub fn formed(replicas: u8, restarts: u8) -> Self {
+    /// Returns the initial state: replica 0 leads view 0, and all logs are empty.
+    pub fn initial(replicas: u8, restarts: u8) -> Self {
         let replica = |id| {
             let state = if id == 0 { GateState::Lead } else { GateState::Follow };
             Replica {
-                kernel: Kernel { gate: Gate { state, ..Gate::default() }, life: 1, ..Kernel::default() },
+                kernel: Kernel {
+                    gate: Gate { state, ..Gate::default() },
+                    incarnation: 1,
+                    ..Kernel::default()
+                },
                 process: Process {
                     status: Status::Normal,
                     view: 0,
                     last_normal_view: 0,
-                    life: 1,
-                    opening: 1,
+                    incarnation: 1,
+                    leader_epoch: 1,
                     log: Log::default(),
                 },
-                disk: Disk { view: 0, last_normal_view: 0, life: 1, log: Log::default() },
+                disk: Disk { view: 0, last_normal_view: 0, incarnation: 1, log: Log::default() },
             }
         };
         Self {

@@ -1,4 +1,4 @@
-//! Following: appends the broadcast entries, and decides when the gate may be open.
+//! The follower's side: appends broadcast entries, and decides when the gate may be open.
 
 use electrode::transport::Invitation;
 use electrode::types::View;
@@ -6,7 +6,7 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{INVALID_INDEX, RawNode, StateRole, Storage};
 
 use super::Node;
-use super::plant::{Plant, planted};
+use super::planted_bug::{Plant, planted};
 use crate::{Error, Result, record};
 
 impl<T: Storage> Node<T> {
@@ -47,7 +47,7 @@ impl<T: Storage> Node<T> {
         Ok(result)
     }
 
-    /// X5.
+    /// X5: a member that may have lost acknowledged entries must not vote.
     pub(super) fn may_vote(&self) -> bool {
         !self.transport.is_recovering() || planted(Plant::VoteWhileRecovering)
     }

@@ -1,4 +1,4 @@
-//! Leading: moves each follower between raft-rs's own replication and the broadcasts.
+//! The leader's side: moves each follower between raft-rs's own replication and the broadcasts.
 //!
 //! raft-rs replicates to a follower until that has joined. Its window of `MsgAppend`s is then set to zero, and the follower's acks
 //! reach it as `MsgAppendResponse`s. raft-rs alone decides what is committed (X6).
@@ -8,7 +8,7 @@ use electrode::types::{ReplicaId, View};
 use raft::eraftpb::{Message, MessageType};
 use raft::{INVALID_INDEX, ProgressState, Raft, RawNode, StateRole, Storage};
 
-use super::plant::{Plant, planted};
+use super::planted_bug::{Plant, planted};
 use crate::members::Members;
 use crate::{Result, record};
 

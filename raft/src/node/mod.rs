@@ -3,7 +3,7 @@
 mod follower;
 mod leader;
 mod network;
-mod plant;
+mod planted_bug;
 mod raw;
 #[cfg(test)]
 mod tests;
@@ -21,7 +21,7 @@ use slog::Logger;
 
 use self::leader::Leader;
 use self::network::Network;
-use self::plant::{Plant, planted};
+use self::planted_bug::{Plant, planted};
 use crate::members::Members;
 use crate::waker::Doorbell;
 use crate::{Acks, Config, Error, Result};

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use electrode::transport::{Incoming, MESSAGE_BYTES_MAX};
 use electrode::types::ReplicaId;
-use electrode::{Patience, Verdict};
+use electrode::{Verdict, WakePolicy};
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, SnapshotStatus, Storage};
@@ -70,14 +70,14 @@ impl Network {
     }
 
     /// The longest sleep, and what ends it. An idle follower wakes for the first entry.
-    fn wake_policy(&mut self, entries_received: u64) -> (Duration, Patience) {
+    fn wake_policy(&mut self, entries_received: u64) -> (Duration, WakePolicy) {
         let collects = std::mem::replace(&mut self.entries_seen, entries_received) < entries_received
             && !self.drain_interval.is_zero()
             && self.forwarded_at.is_none_or(|at| at.elapsed() >= EAGER_AFTER_REQUEST);
         if collects {
-            (self.drain_interval, Patience::Batch(self.drain_slots))
+            (self.drain_interval, WakePolicy::Batch(self.drain_slots))
         } else {
-            (Duration::MAX, Patience::Eager)
+            (Duration::MAX, WakePolicy::Eager)
         }
     }
 }
@@ -204,8 +204,8 @@ impl<T: Storage> Node<T> {
                 node.transport.flush()?;
             } else {
                 node.announce_commit()?;
-                let (sleep_max, patience) = node.network.wake_policy(node.stats.entries_received);
-                node.transport.wait(timeout.min(sleep_max), patience)?;
+                let (sleep_max, wake_policy) = node.network.wake_policy(node.stats.entries_received);
+                node.transport.wait(timeout.min(sleep_max), wake_policy)?;
             }
             node.doorbell.clear();
             node.transport.poll(on_client)?;

@@ -1,4 +1,4 @@
-//! Three members on this machine: on virtual hosts if they can be made, where the kernel does its part, or on loopback.
+//! Runs three members on this machine: in network namespaces with the eBPF fast path if possible, and otherwise on loopback.
 
 use std::error::Error;
 use std::io::{BufRead, BufReader, Write};
@@ -12,39 +12,39 @@ const MEMBERS: u8 = 3;
 #[cfg(target_os = "linux")]
 const PORT: u16 = 7100;
 
-/// A process that counts.
+/// A member's child process.
 struct Member {
     process: Child,
-    answers: BufReader<ChildStdout>,
+    stdout: BufReader<ChildStdout>,
 }
 
 impl Member {
     fn start(mut program: Command, id: u8) -> std::io::Result<Self> {
         let program = program.arg(id.to_string()).arg("first").stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = program.spawn()?;
-        let answers = BufReader::new(process.stdout.take().expect("piped"));
-        Ok(Self { process, answers })
+        let stdout = BufReader::new(process.stdout.take().expect("piped"));
+        Ok(Self { process, stdout })
     }
 
-    /// Has a visit counted.
+    /// Records a visit and returns the page's new count.
     fn visit(&mut self, page: &str) -> Result<u64, Box<dyn Error>> {
         writeln!(self.process.stdin.as_mut().expect("piped"), "{page}")?;
-        let mut answer = String::new();
-        self.answers.read_line(&mut answer)?;
-        Ok(answer.trim().parse().map_err(|_| "the member exited; see its error above")?)
+        let mut line = String::new();
+        self.stdout.read_line(&mut line)?;
+        Ok(line.trim().parse().map_err(|_| "the member exited; see its error above")?)
     }
 }
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// Starts them, has them count, and kills the one that leads on the way.
-pub fn three_members() -> Result<(), Box<dyn Error>> {
+/// Starts three members, records visits through them, and kills the leader halfway.
+pub fn run_cluster() -> Result<(), Box<dyn Error>> {
     let directory = tempfile::tempdir()?;
     #[cfg(target_os = "linux")]
     let fabric = Fabric::new(FabricConfig { hosts: MEMBERS.into(), ..FabricConfig::default() });
@@ -82,11 +82,11 @@ pub fn three_members() -> Result<(), Box<dyn Error>> {
             println!("member 0 is killed");
             members.remove(0);
         }
-        let turn = visit % members.len();
-        let (id, member) = &mut members[turn];
-        let seen = member.visit("index.html")?;
-        println!("member {id}: index.html was visited {seen} times");
-        if seen != visit as u64 {
+        let index = visit % members.len();
+        let (id, member) = &mut members[index];
+        let count = member.visit("index.html")?;
+        println!("member {id}: index.html was visited {count} times");
+        if count != visit as u64 {
             return Err("a visit was lost, or counted twice".into());
         }
     }

@@ -1,11 +1,11 @@
-//! How often was each page visited? Counted by three processes, any one of which may die.
+//! A page visit counter, replicated across three processes so that any one may fail.
 //!
 //! ```text
 //! cargo run --release --example visits
 //! ```
 //!
-//! starts three members of this program and gives them something to count. `visits ID [first]` is one member: it takes pages
-//! from its input, one a line, and needs a `cluster.toml`.
+//! This starts three members and sends them visits. `visits ID [first]` runs a single member, which needs a
+//! `cluster.toml` and reads one page name per line from stdin.
 
 mod launch;
 
@@ -33,7 +33,7 @@ impl App for Visits {
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
-    let Some(id) = args.next() else { return launch::three_members() };
+    let Some(id) = args.next() else { return launch::run_cluster() };
     let first_start = args.next().is_some_and(|word| word == "first");
     let node = Node::<Visits>::builder(Group::load("cluster.toml")?, id.parse()?)
         .data_dir(format!("data/{id}"))

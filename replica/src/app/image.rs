@@ -9,8 +9,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::{App, pack, unpack};
-use crate::core::snapshot::InParts;
-use crate::machine::{Image, message_of};
+use crate::core::snapshot::ChunkWriter;
+use crate::machine::{Image, panic_message};
 use crate::state_digest::StateDigest;
 
 /// How much the applying thread encodes: about a millisecond of work.
@@ -43,7 +43,7 @@ fn encode_now<A: App>(state: &A) -> Image {
     let encoded =
         catch_unwind(AssertUnwindSafe(|| pack(state, &mut bytes).map_err(|error| error.to_string())));
     let length = bytes.len();
-    match encoded.unwrap_or_else(|panic| Err(message_of(&*panic))) {
+    match encoded.unwrap_or_else(|panic| Err(panic_message(&*panic))) {
         Ok(()) => Image::new(A::VERSION, move |out| out.write_all(&bytes)).with_bytes(length),
         Err(reason) => Image::failed(reason),
     }
@@ -70,8 +70,8 @@ impl<A: App> CheckedClone<A> {
             index += 1;
             if has_changed { Err(io::ErrorKind::InvalidData.into()) } else { out.write_all(chunk) }
         };
-        let mut chunks = InParts::new(&mut write_chunk);
-        let written = pack(&self.state, &mut chunks).and_then(|()| chunks.end());
+        let mut chunks = ChunkWriter::new(&mut write_chunk);
+        let written = pack(&self.state, &mut chunks).and_then(|()| chunks.finish());
         let written = written.and_then(|()| write_chunk(&[]));
         if !has_changed {
             return written;

@@ -15,7 +15,7 @@ pub(crate) use self::restore::Restore;
 pub use self::source::BackupSource;
 use crate::core::CLIENT_SESSIONS_MAX;
 use crate::core::service::Service;
-use crate::core::snapshot::encoded::{self, ReadParts, Summary};
+use crate::core::snapshot::encoded::{self, ReadChunks, Summary};
 use crate::machine::{StateMachine, guarded};
 use crate::machine_id;
 
@@ -36,7 +36,7 @@ pub struct BackupInfo {
 }
 
 impl BackupInfo {
-    fn of(Summary { op, clock_ms, image_version, checksum, total_bytes, .. }: Summary) -> Self {
+    fn from_summary(Summary { op, clock_ms, image_version, checksum, total_bytes, .. }: Summary) -> Self {
         let time = SystemTime::UNIX_EPOCH + Duration::from_millis(clock_ms);
         Self { op, time, version: image_version, bytes: total_bytes, checksum }
     }
@@ -91,7 +91,7 @@ impl Backup {
 
     /// Describes the backup.
     pub fn info(&self) -> BackupInfo {
-        BackupInfo::of(self.summary)
+        BackupInfo::from_summary(self.summary)
     }
 
     /// Decodes the backup into a new `machine`, as a restore would. Wrap an [`App`](crate::App) in [`Typed`](crate::Typed).
@@ -106,12 +106,12 @@ impl Backup {
 
     fn load_service<M: StateMachine>(&self, machine: M) -> Result<Service<M>, BackupError> {
         let (expected, Summary { contents, total_bytes, .. }) = (machine.machine_id(), self.summary);
-        if !machine_id::may_succeed(contents, machine_id::snapshot_tag(&expected).unwrap_or(0)) {
+        if !machine_id::may_load(contents, machine_id::snapshot_tag(&expected).unwrap_or(0)) {
             return Err(BackupError::WrongMachine { expected });
         }
-        let mut parts = ReadParts::new(encoded::from_start(&self.file), total_bytes);
-        let restored = Service::restore_parts(machine, &mut parts, total_bytes, CLIENT_SESSIONS_MAX);
-        parts.finish().map_err(BackupError::file("read", &self.path))?;
+        let mut chunks = ReadChunks::new(encoded::from_start(&self.file), total_bytes);
+        let restored = Service::restore_parts(machine, &mut chunks, total_bytes, CLIENT_SESSIONS_MAX);
+        chunks.finish().map_err(BackupError::file("read", &self.path))?;
         Ok(restored.map_err(BackupError::Undecodable)?.0)
     }
 }

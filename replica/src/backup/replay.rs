@@ -19,7 +19,7 @@ pub(super) fn replay<M: StateMachine>(
     (snapshot, log): Salvaged,
 ) -> Result<(Service<M>, OpNumber), BackupError> {
     let (mut service, mut applied) = match snapshot {
-        // Only the store counts its images. Another machine's untagged image can decode as an empty store.
+        // Only the key-value store sets `counted`. Another machine's untagged image can decode as an empty store.
         Some((_, bytes))
             if Origin::read(&bytes[..]) == Some(Origin::NotStore) && machine.image().counted.is_some() =>
         {

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use electrode::types::{OpNumber, View};
 
 use super::{Backup, BackupError};
-use crate::core::Past;
+use crate::core::ReplicaMeta;
 use crate::core::service::Service;
 use crate::core::snapshot::{SnapshotError, encoded};
 use crate::machine::StateMachine;
 use crate::storage::{self, Opened};
 
-/// Leaves the group half of the gate's 48 bits.
+/// The highest op of a backup. It leaves the new group half of the 48-bit op numbers.
 const OP_MAX: u64 = 1 << 47;
 
 pub(crate) struct Restore {
@@ -30,8 +30,8 @@ impl Restore {
             return Err(BackupError::Corrupt(SnapshotError::Inconsistent("its op number is out of range")));
         }
         if let Some(dir) = dir.filter(|dir| dir.is_dir()) {
-            let (first_life, past) = storage::read_history(dir)?;
-            restore.check_unused(first_life, &past)?;
+            let (is_first_start, meta) = storage::read_history(dir)?;
+            restore.check_unused(is_first_start, &meta)?;
         }
         Ok(restore)
     }
@@ -40,10 +40,11 @@ impl Restore {
         self.backup.summary.checksum.max(1)
     }
 
-    /// A start that promised nothing can be repeated. Peers that were met are not asked for their cluster ID again.
-    fn check_unused(&self, first_life: bool, past: &Past) -> Result<(), BackupError> {
-        let is_blank = past.founding() == 0 && !past.has_met_peers();
-        if first_life && !past.forgot() && (is_blank || past.founding() == self.cluster_id()) {
+    /// Allows a restore to be repeated until the member has joined a view. After a handshake, only the same
+    /// backup is accepted, because peers do not compare cluster IDs again.
+    fn check_unused(&self, is_first_start: bool, meta: &ReplicaMeta) -> Result<(), BackupError> {
+        let is_blank = meta.cluster_id() == 0 && !meta.has_known_peers();
+        if is_first_start && !meta.needs_recovery() && (is_blank || meta.cluster_id() == self.cluster_id()) {
             return Ok(());
         }
         Err(BackupError::NotEmpty(self.dir.clone().unwrap_or_default()))
@@ -66,7 +67,7 @@ impl Restore {
         let Backup { path, file, summary } = &self.backup;
         let (mut service, op) = (self.backup.load_service(machine)?, OpNumber(summary.op));
         let (op, membership) = (service.skip_replay(op), service.take_membership());
-        stored.past.be_of(self.cluster_id());
+        stored.past.set_cluster_id(self.cluster_id());
         stored.storage.save_past(&stored.past)?;
         if let Some(machine) = service.durable_machine() {
             machine.keep_files();
@@ -76,8 +77,8 @@ impl Restore {
         } else if durable && stored.snapshot.is_none() {
             let (mut staged, open) =
                 (stored.storage.snapshot_staging().begin(), || encoded::from_start(file));
-            encoded::copy_without_membership(open, summary.total_bytes, &membership, |part| {
-                staged.write(part)
+            encoded::copy_without_membership(open, summary.total_bytes, &membership, |chunk| {
+                staged.write(chunk)
             })
             .map_err(BackupError::file("read", path))?;
             stored.storage.install(View(0), OpNumber(0), Some((op, staged.commit(op))), &[])?;

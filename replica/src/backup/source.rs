@@ -21,7 +21,7 @@ use crate::core::snapshot::encoded::Summary;
 use crate::core::snapshot::{Measured, Snapshot};
 use crate::machine::{StateMachine, guarded};
 use crate::node::process::NodeStatus;
-use crate::node::status_client::{ANSWER_TIMEOUT, StatusClient, backup_donor, backup_donors};
+use crate::node::status_client::{RESPONSE_TIMEOUT, StatusClient, backup_donor, backup_donors};
 use crate::{machine_id, storage};
 
 /// How long to wait for the members' current addresses. Release 0.1.0 never reports them.
@@ -42,7 +42,7 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(200);
 /// ```
 pub struct BackupSource {
     member: u8,
-    /// The members to try next, from the last one, if that one cannot encode its state.
+    /// The members to try, last first, if `member` cannot encode its state.
     fallbacks: Vec<ReplicaId>,
     state: State,
     warnings: Vec<String>,
@@ -64,10 +64,10 @@ impl BackupSource {
     ///
     /// [`BackupError::NoLeader`] without a quorum or during an election, and [`BackupError::Empty`] before the group's first op.
     pub fn group(config: &crate::Group) -> Result<Self, BackupError> {
-        Self::of_group(discover(config)?)
+        Self::from_group(discover(config)?)
     }
 
-    pub(crate) fn of_group(group: Group) -> Result<Self, BackupError> {
+    pub(crate) fn from_group(group: Group) -> Result<Self, BackupError> {
         let statuses = statuses(&group)?;
         let (member, oldest) = backup_donor(&statuses, group.voters()).ok_or(BackupError::NoLeader)?;
         let fallbacks = backup_donors(&statuses).into_iter().filter(|other| *other != member).collect();
@@ -211,7 +211,7 @@ impl BackupSource {
     pub fn write_to(mut self, mut out: impl Write) -> Result<BackupInfo, BackupError> {
         let summary = self.write(&mut out)?.ok_or(BackupError::Interrupted)?;
         out.flush().map_err(BackupError::io("write the backup"))?;
-        Ok(BackupInfo::of(summary))
+        Ok(BackupInfo::from_summary(summary))
     }
 
     /// Returns `None` if the transfer has to start again.
@@ -219,9 +219,9 @@ impl BackupSource {
         let progress = &mut *self.progress;
         match &self.state {
             State::Remote { socket, group, oldest } => loop {
-                let mut has_begun = false;
+                let mut has_started = false;
                 let result = stream_state(socket, group, self.member.into(), *oldest, out, |at| {
-                    has_begun = true;
+                    has_started = true;
                     progress(at.bytes, at.total_bytes)
                 });
                 let has_failed = matches!(result, Err(CopyError::NotWritten(_) | CopyError::Silent(_)));
@@ -229,7 +229,7 @@ impl BackupSource {
                     return result.map_err(BackupError::Transfer);
                 };
                 self.member = next.0;
-                if has_begun {
+                if has_started {
                     return Ok(None);
                 }
             },
@@ -265,7 +265,7 @@ fn divergence(statuses: &[Option<NodeStatus>]) -> Option<String> {
 }
 
 fn statuses(group: &Group) -> Result<Vec<Option<NodeStatus>>, BackupError> {
-    let statuses = StatusClient::open(group.clone()).and_then(|client| client.statuses(ANSWER_TIMEOUT));
+    let statuses = StatusClient::open(group.clone()).and_then(|client| client.statuses(RESPONSE_TIMEOUT));
     statuses.map_err(BackupError::io("query the replicas"))
 }
 
@@ -276,9 +276,9 @@ fn encode(
 ) -> io::Result<Summary> {
     let (measured, mut bytes) = (snapshot.measure(|| Ok(()))?, Measured::HEADER_BYTES as u64);
     out.write_all(measured.header())?;
-    snapshot.encode_body(Some(&measured), |part| {
-        bytes += part.len() as u64;
-        out.write_all(part).map(|()| progress(bytes, measured.total_bytes))
+    snapshot.encode_body(Some(&measured), |chunk| {
+        bytes += chunk.len() as u64;
+        out.write_all(chunk).map(|()| progress(bytes, measured.total_bytes))
     })?;
     Summary::parse(measured.header(), measured.total_bytes).map_err(io::Error::other)
 }

@@ -1,4 +1,4 @@
-//! Lets one caller at a time busy-poll for the responses of all.
+//! Lets one caller at a time busy-poll for the responses of all callers.
 //!
 //! Waking a thread on an idle CPU takes about as long as a round over the fast path, and much of that time is the waker's. A caller that
 //! stays awake spares the node's thread this, and wakes the other callers from within their runtime.
@@ -13,12 +13,12 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot::{Receiver, error::RecvError};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::handout::{Answer, Handed, hand_out, hand_out_alone};
+use super::completions::{Completion, Outcome, complete_all, complete_directly};
 use super::queue::{Request, lock};
 
 /// A call polls for this many slices of the configured time. Its runtime's other tasks run before each.
 const SLICES: u32 = 4;
-/// Where responses take longer than all slices, one call in about this many still tries.
+/// When responses take longer than all slices, about one call in this many still polls.
 const BACKOFF_CALLS_MAX: u32 = 1024;
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(crate) struct BusyPoll {
     slice_ns: AtomicU64,
     poller: Semaphore,
     /// `Some` only within a slice, so a caller that is suspended or dropped holds no responses.
-    responses: Mutex<Option<Vec<(Request, Answer)>>>,
+    responses: Mutex<Option<Vec<(Request, Outcome)>>>,
     backoff_calls: AtomicU32,
     calls_to_skip: AtomicU32,
 }
@@ -46,11 +46,11 @@ impl BusyPoll {
     }
 
     /// Moves responses to the caller that is polling, if there is one.
-    pub fn offer(&self, answered: &mut Vec<(Request, Answer)>) {
-        if !answered.is_empty()
+    pub fn forward_to_poller(&self, completed: &mut Vec<(Request, Outcome)>) {
+        if !completed.is_empty()
             && let Some(responses) = &mut *lock(&self.responses)
         {
-            responses.append(answered);
+            responses.append(completed);
         }
     }
 
@@ -64,8 +64,8 @@ impl BusyPoll {
     pub async fn wait(
         &self,
         permit: SemaphorePermit<'_>,
-        mut completion: Receiver<Handed>,
-    ) -> Result<Handed, RecvError> {
+        mut completion: Receiver<Completion>,
+    ) -> Result<Completion, RecvError> {
         let (slice, mut spent, mut responses) = (self.slice(), Duration::ZERO, Vec::new());
         while responses.is_empty() && completion.is_empty() && spent < slice * SLICES {
             // A call that blocks a tokio thread never resumes from the yield, so its response has to wake it.
@@ -96,9 +96,9 @@ impl BusyPoll {
         drop(permit);
         // Waking a task from within its runtime switches no threads, so the callers need not help.
         if tokio::runtime::Handle::try_current().is_ok() {
-            hand_out_alone(&mut responses)
+            complete_directly(&mut responses)
         } else {
-            hand_out(&mut responses)
+            complete_all(&mut responses)
         }
         completion.await
     }
@@ -110,23 +110,23 @@ mod tests {
 
     use super::super::queue::{Consumer, Mode};
     use super::*;
-    use crate::machine::Verb;
+    use crate::machine::RequestKind;
 
     #[test]
-    fn the_polling_caller_completes_other_calls_and_holds_none_while_suspended() {
+    fn poller_completes_other_calls_and_holds_none_while_suspended() {
         let mut consumer = Consumer::new(2).unwrap();
         let queue = consumer.queue.clone();
         queue.busy_poll.set_slice(Duration::from_secs(60));
-        let mut other = queue.enqueue(Verb::Write, Vec::new(), Mode::Independent, None).unwrap();
-        let mut call = pin!(queue.clone().submit(Verb::Write, Vec::new(), None));
+        let mut other = queue.enqueue(RequestKind::Write, Vec::new(), Mode::Independent, None).unwrap();
+        let mut call = pin!(queue.clone().submit(RequestKind::Write, Vec::new(), None));
         assert!(call.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-        let mut answered: Vec<_> = consumer.take().0.zip([Ok(vec![1]), Ok(vec![2])]).collect();
-        queue.busy_poll.offer(&mut answered);
-        assert_eq!(answered.len(), 2);
+        let mut completed: Vec<_> = consumer.take().0.zip([Ok(vec![1]), Ok(vec![2])]).collect();
+        queue.busy_poll.forward_to_poller(&mut completed);
+        assert_eq!(completed.len(), 2);
         std::thread::scope(|scope| {
             scope.spawn(|| assert_eq!(pollster::block_on(call), Ok(vec![2])));
-            while !answered.is_empty() {
-                queue.busy_poll.offer(&mut answered);
+            while !completed.is_empty() {
+                queue.busy_poll.forward_to_poller(&mut completed);
             }
         });
         assert_eq!(other.try_recv().unwrap().0, Ok(vec![1]));
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_that_blocks_a_tokio_thread_completes() {
+    fn blocking_call_on_tokio_thread_completes() {
         let node =
             crate::RawNode::builder(crate::Group::loopback(1).unwrap(), 0, crate::test_store::Store::default);
         let (node, runtime) =

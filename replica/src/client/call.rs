@@ -1,4 +1,4 @@
-//! What a request returns at once.
+//! The future that reads and writes return.
 
 use std::fmt;
 use std::pin::Pin;

@@ -1,85 +1,85 @@
-//! Many requests at a time, each in a session of its own. Sans-IO: a node feeds it from its driver, a client from a socket.
+//! A pool of sessions that runs concurrent calls. It is sans-IO: a node feeds it from its driver, and a client from its socket.
 //!
-//! A session has one request under way, so as many are in use as there are calls; they are used again, and to the group they are
-//! like any client's. An ordered write names the session and number of its predecessor for as long as that is in flight (W1).
+//! A session has one request in flight, so each call occupies one session, which is reused afterwards. An
+//! ordered write names the session and request number of its predecessor while that is in flight (W1).
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use electrode::abi::HEADER_BYTES;
 
-use super::handout::{Answer, hand_out};
+use super::completions::{Outcome, complete_all};
 use super::packets::Packets;
 use super::queue::{Mode, Request, lock, not_started};
 use super::session::{CommandTooLong, Group, RequestError, Session, Step};
-use super::waiting::Waiting;
+use super::waiting::WaitQueue;
 use super::{Reason, WriteError};
-use crate::machine::Verb;
-use crate::wire::message::{ClientReply, Conditions, Packet, ReplyStatus, TAG_HAVE};
+use crate::machine::RequestKind;
+use crate::wire::message::{ClientReply, Conditions, Packet, ReplyStatus, TAG_FRAGMENT_ACK};
 
 const QUEUED_TOO_LONG: &str = "it was queued behind other requests and never sent";
 
 /// One session, and the call that it serves.
 #[derive(Debug)]
-struct Line {
+struct Slot {
     session: Session,
-    /// As which it is known: a session whose request fails takes another one.
+    /// The key in `by_session`. It can be outdated, because a session changes its ID when a request fails.
     id: u64,
     call: Option<Request>,
     /// The call is a write that was applied, and its response is being fetched.
     is_applied: bool,
-    /// The lines of the adjacent writes in its sequence, while those are in flight.
+    /// The slots of the adjacent writes in its sequence, while those are in flight.
     predecessor: Option<usize>,
     successor: Option<usize>,
 }
 
-/// Calls under way.
+/// The calls that are in flight or queued.
 #[derive(Debug)]
 pub(crate) struct Calls {
     group: Group,
-    lines: Vec<Line>,
+    slots: Vec<Slot>,
     free: Vec<usize>,
     requests_max: usize,
-    waiting: Waiting,
+    waiting: WaitQueue,
     by_session: HashMap<u64, usize, ahash::RandomState>,
-    /// Whom new requests ask first.
+    /// The member to which new requests go first.
     target: usize,
     /// The member in this process.
     pub in_process: Option<usize>,
-    /// When a line has to be looked at, at the earliest.
-    look_at: Option<Instant>,
-    /// What is to leave, each packet for a member.
+    /// The earliest timer of any session.
+    next_timer: Option<Instant>,
+    /// Payloads to send, tagged with the recipient's index.
     outgoing: Packets,
-    /// Who is to be woken, once all else is done.
-    answered: Vec<(Request, Answer)>,
+    /// Completed calls whose callers have not been woken yet.
+    completed: Vec<(Request, Outcome)>,
 }
 
 impl Calls {
     pub fn new(group: Group, target: usize, requests_max: usize) -> Self {
         Self {
             group,
-            lines: Vec::new(),
+            slots: Vec::new(),
             free: Vec::new(),
             requests_max: requests_max.max(1),
-            waiting: Waiting::default(),
+            waiting: WaitQueue::default(),
             by_session: HashMap::default(),
             target,
             in_process: None,
-            look_at: None,
+            next_timer: None,
             outgoing: Packets::default(),
-            answered: Vec::new(),
+            completed: Vec::new(),
         }
     }
 
-    /// When [`Self::on_time`] has something to do.
+    /// Returns when to call [`Self::on_time`].
     pub fn deadline(&self) -> Option<Instant> {
-        let Some(since) = self.waiting.since() else { return self.look_at };
+        let Some(since) = self.waiting.oldest_queued_at() else { return self.next_timer };
         let at = if self.has_room() { since } else { since + self.wait_max() };
-        Some(self.look_at.map_or(at, |look_at| look_at.min(at)))
+        Some(self.next_timer.map_or(at, |next_timer| next_timer.min(at)))
     }
 
     fn has_room(&self) -> bool {
-        self.lines.len() - self.free.len() < self.requests_max
+        self.slots.len() - self.free.len() < self.requests_max
     }
 
     /// Sending a write just before its deadline would only make its outcome unknown.
@@ -87,9 +87,9 @@ impl Calls {
         self.group.timeout() - self.group.retry().min(self.group.timeout() / 4)
     }
 
-    /// Starts a call, now or after those that came before it.
-    pub fn begin(&mut self, call: Request, now: Instant) {
-        if self.has_room() && self.waiting.since().is_none() {
+    /// Starts a call, or queues it behind earlier ones.
+    pub fn submit(&mut self, call: Request, now: Instant) {
+        if self.has_room() && self.waiting.oldest_queued_at().is_none() {
             self.start(call, now)
         } else {
             self.waiting.push(call, now)
@@ -97,7 +97,7 @@ impl Calls {
     }
 
     fn start_waiting(&mut self, now: Instant, may_send: bool) {
-        while let Some(since) = self.waiting.since()
+        while let Some(since) = self.waiting.oldest_queued_at()
             && (may_send && self.has_room() || now >= since + self.wait_max())
             && let Some(call) = self.waiting.pop()
         {
@@ -106,8 +106,8 @@ impl Calls {
     }
 
     fn start(&mut self, call: Request, now: Instant) {
-        if call.is_abandoned() || matches!(call.mode, Mode::Turn) {
-            return self.answered.push((call, Ok(Vec::new())));
+        if call.is_abandoned() || matches!(call.mode, Mode::Placeholder) {
+            return self.completed.push((call, Ok(Vec::new())));
         }
         let is_ordered = matches!(call.mode, Mode::Ordered(..));
         let queued = call.queued_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
@@ -115,14 +115,14 @@ impl Calls {
             if let Mode::Ordered(sequence, _) = &call.mode {
                 lock(sequence).has_failed = true;
             }
-            return self.answered.push((call, Err(WriteError::NotApplied(reason))));
+            return self.completed.push((call, Err(WriteError::NotApplied(reason))));
         }
         let index = self.free.pop().unwrap_or_else(|| {
             let mut session = Session::new(self.target).with_discovery();
-            if let Some(first) = self.lines.first() {
-                session = session.timed_like(&first.session);
+            if let Some(first) = self.slots.first() {
+                session = session.with_response_times_of(&first.session);
             }
-            self.lines.push(Line {
+            self.slots.push(Slot {
                 session,
                 id: 0,
                 call: None,
@@ -130,26 +130,26 @@ impl Calls {
                 predecessor: None,
                 successor: None,
             });
-            self.lines.len() - 1
+            self.slots.len() - 1
         });
         if let Mode::Ordered(sequence, _) = &call.mode
             && let Some(tail) = lock(sequence).tail.replace(index)
         {
-            (self.lines[tail].successor, self.lines[index].predecessor) = (Some(index), Some(tail));
+            (self.slots[tail].successor, self.slots[index].predecessor) = (Some(index), Some(tail));
         }
-        let line = &mut self.lines[index];
+        let slot = &mut self.slots[index];
         if let Mode::Ticket(ticket) = call.mode {
-            line.session = Session::of_ticket(ticket).with_discovery().timed_like(&line.session);
+            slot.session = Session::of_ticket(ticket).with_discovery().with_response_times_of(&slot.session);
         }
-        (line.session.queued, line.session.in_process) = (queued, self.in_process);
-        line.session.headroom = if is_ordered { Conditions::BYTES } else { 0 };
-        line.session.set_target(self.target);
-        line.session.begin_as(&self.group, call.verb, &call.bytes, now);
-        line.call = Some(call);
+        (slot.session.queued, slot.session.in_process) = (queued, self.in_process);
+        slot.session.headroom = if is_ordered { Conditions::BYTES } else { 0 };
+        slot.session.set_target(self.target);
+        slot.session.begin_as(&self.group, call.kind, &call.bytes, now);
+        slot.call = Some(call);
         self.send(index);
     }
 
-    /// Why a call must not be sent.
+    /// Returns the reason why a call must not be sent, if any.
     fn refusal(&self, call: &Request, queued: Duration) -> Option<Reason> {
         if let Err(CommandTooLong { bytes, max }) = self.group.check(&call.bytes) {
             return Some(Reason::TooLong { bytes, max });
@@ -160,43 +160,43 @@ impl Calls {
         (call.queued_at.is_some() && queued >= self.wait_max()).then_some(Reason::NotServed(QUEUED_TOO_LONG))
     }
 
-    fn conditions(&self, line: &Line) -> Option<Conditions> {
-        let Mode::Ordered(_, view) = line.call.as_ref()?.mode else { return None };
-        let predecessor = line.predecessor.map(|index| &self.lines[index].session);
+    fn conditions(&self, slot: &Slot) -> Option<Conditions> {
+        let Mode::Ordered(_, view) = slot.call.as_ref()?.mode else { return None };
+        let predecessor = slot.predecessor.map(|index| &self.slots[index].session);
         Some(Conditions { view, after: predecessor.map(|session| (session.id(), session.request())) })
     }
 
-    /// Sends what the session of a line has to say.
+    /// Queues the packets of a slot's session.
     fn send(&mut self, index: usize) {
-        let line = &mut self.lines[index];
-        if line.id != line.session.id() {
-            let old = std::mem::replace(&mut line.id, line.session.id());
-            self.forget(old, index);
-            self.by_session.insert(self.lines[index].id, index);
+        let slot = &mut self.slots[index];
+        if slot.id != slot.session.id() {
+            let old = std::mem::replace(&mut slot.id, slot.session.id());
+            self.unmap_session(old, index);
+            self.by_session.insert(self.slots[index].id, index);
         }
-        let line = &self.lines[index];
-        let conditions = self.conditions(line);
-        for payload in line.session.packets().map(|packet| &packet[HEADER_BYTES..]) {
-            self.outgoing.push_with(line.session.target(), |out| {
-                if let Some(conditions) = conditions.filter(|_| payload[0] != TAG_HAVE) {
+        let slot = &self.slots[index];
+        let conditions = self.conditions(slot);
+        for payload in slot.session.packets().map(|packet| &packet[HEADER_BYTES..]) {
+            self.outgoing.push_with(slot.session.target(), |out| {
+                if let Some(conditions) = conditions.filter(|_| payload[0] != TAG_FRAGMENT_ACK) {
                     conditions.encode(out);
                 }
                 out.extend_from_slice(payload);
             });
         }
-        let at = line.session.resend_at();
-        self.look_again(at);
+        let at = slot.session.resend_at();
+        self.schedule_timer(at);
     }
 
-    /// This line has another session now. Its old one may be another line's: whoever has a ticket may have used it again.
-    fn forget(&mut self, session: u64, index: usize) {
+    /// Unmaps a slot's previous session ID, unless a reused ticket has mapped it to another slot since.
+    fn unmap_session(&mut self, session: u64, index: usize) {
         if self.by_session.get(&session) == Some(&index) {
             self.by_session.remove(&session);
         }
     }
 
-    fn look_again(&mut self, at: Instant) {
-        self.look_at = Some(self.look_at.map_or(at, |look_at| look_at.min(at)));
+    fn schedule_timer(&mut self, at: Instant) {
+        self.next_timer = Some(self.next_timer.map_or(at, |next_timer| next_timer.min(at)));
     }
 
     /// Handles a response. Returns whether it was for one of these sessions.
@@ -208,12 +208,12 @@ impl Calls {
             _ => return false,
         };
         let Some(&index) = self.by_session.get(&session) else { return false };
-        let Line { session, call, is_applied, .. } = &mut self.lines[index];
+        let Slot { session, call, is_applied, .. } = &mut self.slots[index];
         let mut read_failure = None;
         if let (Packet::Reply(reply), Some(call)) = (packet, call)
             && reply.request == session.request()
         {
-            *is_applied |= reply.status == ReplyStatus::Large && call.verb == Verb::Write;
+            *is_applied |= reply.status == ReplyStatus::Large && call.kind == RequestKind::Write;
             match (&call.mode, reply.status) {
                 (Mode::Ordered(sequence, _), ReplyStatus::Ok | ReplyStatus::Large) => {
                     let last_op = &mut lock(sequence).last_op;
@@ -232,11 +232,11 @@ impl Calls {
         }
         match session.on_packet(&self.group, packet, now) {
             Step::Send => self.send(index),
-            Step::Wait(at) => self.look_again(at),
+            Step::Wait(at) => self.schedule_timer(at),
             Step::Done => {
                 self.target = session.target();
-                let answer = session.take_result(packet);
-                self.finish(index, Ok(answer));
+                let result = session.take_result(packet);
+                self.finish(index, Ok(result));
             }
             Step::Failed(error) => {
                 let reason =
@@ -247,20 +247,20 @@ impl Calls {
         true
     }
 
-    /// Time passed.
+    /// Starts queued calls and fires the timers that are due.
     pub fn on_time(&mut self, now: Instant) {
         self.start_waiting(now, true);
-        if self.look_at.is_none_or(|at| now < at) {
+        if self.next_timer.is_none_or(|at| now < at) {
             return;
         }
-        self.look_at = None;
-        for index in 0..self.lines.len() {
-            if self.lines[index].call.is_some() {
-                match self.lines[index].session.on_time(&self.group, now) {
+        self.next_timer = None;
+        for index in 0..self.slots.len() {
+            if self.slots[index].call.is_some() {
+                match self.slots[index].session.on_time(&self.group, now) {
                     Step::Send => self.send(index),
-                    Step::Wait(at) => self.look_again(at),
+                    Step::Wait(at) => self.schedule_timer(at),
                     Step::Failed(error) => self.time_out(index, error),
-                    Step::Done => unreachable!("only an answer completes a request"),
+                    Step::Done => unreachable!("only a response completes a request"),
                 }
             }
         }
@@ -270,8 +270,8 @@ impl Calls {
     pub fn expire(&mut self, new: impl IntoIterator<Item = Request>, now: Instant) {
         new.into_iter().for_each(|call| self.waiting.push(call, now));
         self.start_waiting(now, false);
-        for index in 0..self.lines.len() {
-            let Line { session, call, .. } = &mut self.lines[index];
+        for index in 0..self.slots.len() {
+            let Slot { session, call, .. } = &mut self.slots[index];
             if call.is_some()
                 && now >= session.deadline(&self.group)
                 && let Step::Failed(error) = session.on_time(&self.group, now)
@@ -282,101 +282,101 @@ impl Calls {
     }
 
     fn time_out(&mut self, index: usize, error: RequestError) {
-        let error = match (error, self.lines[index].session.refusal()) {
+        let error = match (error, self.slots[index].session.refusal()) {
             (RequestError::Unknown { .. }, Some(reason)) => WriteError::Unknown(Reason::NotServed(reason)),
             (error, _) => error.into(),
         };
         self.finish(index, Err(error));
     }
 
-    /// `leader` leads now: whatever waits asks it at once.
-    pub fn turn_to(&mut self, leader: usize, now: Instant) {
+    /// Resends all calls in flight to a new leader.
+    pub fn on_new_leader(&mut self, leader: usize, now: Instant) {
         self.target = leader;
-        for index in 0..self.lines.len() {
-            let Line { session, call, .. } = &mut self.lines[index];
-            if call.is_some() && session.ask_now(&self.group, leader, now) {
+        for index in 0..self.slots.len() {
+            let Slot { session, call, .. } = &mut self.slots[index];
+            if call.is_some() && session.redirect(&self.group, leader, now) {
                 self.send(index);
             }
         }
     }
 
     /// Ends a call. If it failed, so do the writes that are ordered after it.
-    fn finish(&mut self, index: usize, answer: Answer) {
-        let is_settled = matches!(answer, Err(WriteError::NotApplied(_)));
-        let mut next = self.release(index, answer);
+    fn finish(&mut self, index: usize, result: Outcome) {
+        let is_settled = matches!(result, Err(WriteError::NotApplied(_)));
+        let mut next = self.release(index, result);
         while let Some(index) = next {
             let error = if is_settled { WriteError::NotApplied } else { WriteError::Unknown };
             next = self.release(index, Err(error(Reason::EarlierWriteFailed)));
         }
     }
 
-    /// Frees a line and answers its call. Returns the successor of a write that may not have been applied.
-    fn release(&mut self, index: usize, mut answer: Answer) -> Option<usize> {
-        let line = &mut self.lines[index];
-        let call = line.call.take()?;
-        let is_applied = std::mem::take(&mut line.is_applied);
+    /// Frees a slot and completes its call. Returns the successor of a write that may not have been applied.
+    fn release(&mut self, index: usize, mut result: Outcome) -> Option<usize> {
+        let slot = &mut self.slots[index];
+        let call = slot.call.take()?;
+        let is_applied = std::mem::take(&mut slot.is_applied);
         if is_applied {
-            answer = answer.map_err(|error| WriteError::Applied(error.into_reason()));
+            result = result.map_err(|error| WriteError::Applied(error.into_reason()));
         }
-        let has_failed = answer.is_err() && !is_applied;
-        let (predecessor, successor) = (line.predecessor.take(), line.successor.take());
+        let has_failed = result.is_err() && !is_applied;
+        let (predecessor, successor) = (slot.predecessor.take(), slot.successor.take());
         let ends_session = match &call.mode {
-            Mode::Independent | Mode::Turn => false,
-            // That session is its caller's.
+            Mode::Independent | Mode::Placeholder => false,
+            // The session belongs to the ticket's holder.
             Mode::Ticket(_) => true,
             Mode::Ordered(sequence, _) => {
                 let mut sequence = lock(sequence);
                 sequence.tail.take_if(|tail| *tail == index);
                 sequence.has_failed |= has_failed;
                 // A later write of this session would make the leader admit the successor.
-                answer.is_err()
+                result.is_err()
             }
         };
         if ends_session {
-            line.session = Session::new(self.target).with_discovery().timed_like(&line.session);
-            let old = std::mem::take(&mut line.id);
-            self.forget(old, index);
+            slot.session = Session::new(self.target).with_discovery().with_response_times_of(&slot.session);
+            let old = std::mem::take(&mut slot.id);
+            self.unmap_session(old, index);
         }
-        predecessor.into_iter().for_each(|other| self.lines[other].successor = None);
-        successor.into_iter().for_each(|other| self.lines[other].predecessor = None);
+        predecessor.into_iter().for_each(|other| self.slots[other].successor = None);
+        successor.into_iter().for_each(|other| self.slots[other].predecessor = None);
         self.free.push(index);
-        self.answered.push((call, answer));
+        self.completed.push((call, result));
         successor.filter(|_| has_failed)
     }
 
-    /// What is to be sent now. To be given back with [`Self::sent`].
+    /// Takes the payloads to send. Return the buffer with [`Self::recycle`].
     pub fn take_outgoing(&mut self) -> Option<Packets> {
         (!self.outgoing.is_empty()).then(|| std::mem::take(&mut self.outgoing))
     }
 
-    /// Gives the memory of what was sent back.
-    pub fn sent(&mut self, mut sent: Packets) {
-        sent.clear();
+    /// Takes back a buffer for reuse.
+    pub fn recycle(&mut self, mut recycle: Packets) {
+        recycle.clear();
         if self.outgoing.is_empty() {
-            self.outgoing = sent;
+            self.outgoing = recycle;
         }
     }
 
-    /// Wakes whoever has an answer.
+    /// Wakes the callers of completed calls.
     pub fn wake_callers(&mut self) {
-        hand_out(&mut self.answered);
+        complete_all(&mut self.completed);
     }
 
-    /// Takes the responses, for a caller that must unlock the calls before it wakes anybody.
-    pub fn swap_answered(&mut self, empty: &mut Vec<(Request, Answer)>) {
-        std::mem::swap(&mut self.answered, empty);
+    /// Takes the completed calls, so that their callers can be woken after `self` is unlocked.
+    pub fn swap_completed(&mut self, empty: &mut Vec<(Request, Outcome)>) {
+        std::mem::swap(&mut self.completed, empty);
     }
 
-    /// Nothing more will be sent or heard: every call under way ends, and says what is known of it.
+    /// Fails all calls at shutdown. Each error tells whether the write may have been applied.
     pub fn stop(&mut self, reason: &str) {
         while let Some(call) = self.waiting.pop() {
-            self.answered.push((call, Err(not_started(reason))));
+            self.completed.push((call, Err(not_started(reason))));
         }
-        for index in 0..self.lines.len() {
-            let Line { session, call, .. } = &self.lines[index];
+        for index in 0..self.slots.len() {
+            let Slot { session, call, .. } = &self.slots[index];
             if let Some(call) = call {
                 let stopped = Reason::Stopped(reason.to_owned());
-                let settled = call.verb == Verb::Read || session.sends() == 0;
+                let settled = call.kind == RequestKind::Read || session.sends() == 0;
                 let error = if settled { WriteError::NotApplied } else { WriteError::Unknown };
                 self.finish(index, Err(error(stopped)));
             }
@@ -400,11 +400,11 @@ mod tests {
         for (queued, is_sent) in [(group.timeout() / 2, true), (group.timeout(), false)] {
             let (mut calls, mut consumer) = (Calls::new(group.clone(), 0, 1), Consumer::new(1).unwrap());
             let mut context = Context::from_waker(Waker::noop());
-            let mut call = Box::pin(consumer.queue.clone().submit(Verb::Write, vec![1], None));
+            let mut call = Box::pin(consumer.queue.clone().submit(RequestKind::Write, vec![1], None));
             assert!(call.as_mut().poll(&mut context).is_pending());
             let mut request = consumer.take().0.next().unwrap();
             let start = *request.queued_at.insert(Instant::now());
-            calls.begin(request, start + queued);
+            calls.submit(request, start + queued);
             while let Some(now) = calls.deadline() {
                 assert!(now <= start + group.timeout());
                 calls.on_time(now);
@@ -421,58 +421,58 @@ mod tests {
 
     /// W1: a delayed copy of the successor must never find its predecessor's session ahead.
     #[test]
-    fn the_session_of_a_refused_ordered_write_is_not_reused() {
+    fn session_of_refused_ordered_write_is_not_reused() {
         let (mut calls, now) =
             (Calls::new(Group::new(&crate::Group::loopback(3).unwrap()), 0, 2), Instant::now());
         let mut consumer = Consumer::new(2).unwrap();
         calls.in_process = Some(0);
         let writer = crate::Writer::raw(&consumer.queue);
         let sent = [1, 2].map(|n| writer.send(vec![n]).wait().unwrap());
-        consumer.take().0.for_each(|request| calls.begin(request, now));
+        consumer.take().0.for_each(|request| calls.submit(request, now));
         let (client, status, leader, view) =
-            (calls.lines[0].id, ReplyStatus::BadRequest, ReplicaId(0), View(0));
+            (calls.slots[0].id, ReplyStatus::BadRequest, ReplicaId(0), View(0));
         let reply = ClientReply { status, leader, view, client, request: 1, attempt: 1, result: b"" };
         calls.on_packet(&Packet::Reply(reply), now);
         calls.wake_callers();
         let errors = [Reason::Refused, Reason::EarlierWriteFailed].map(WriteError::NotApplied);
         assert_eq!(sent.map(|call| call.wait().unwrap_err()), errors);
-        assert_ne!(calls.lines[0].session.id(), client);
+        assert_ne!(calls.slots[0].session.id(), client);
     }
 
-    /// A ticket's next write may be on another line than its last one was, whose line then serves somebody else.
+    /// A ticket's next write may run in another slot while its previous slot is reused.
     #[test]
-    fn a_ticket_that_is_used_again_hears_its_answer() {
+    fn reused_ticket_receives_response() {
         let group = Group::new(&crate::Group::loopback(3).unwrap());
         let (mut calls, now) = (Calls::new(group, 0, 10), Instant::now());
         let mut consumer = Consumer::new(10).unwrap();
         let ticket = Ticket { session: 7, number: 1 };
-        let mut begin = |calls: &mut Calls, ticket| {
-            let mut call = Box::pin(consumer.queue.clone().submit(Verb::Write, vec![1], ticket));
+        let mut submit = |calls: &mut Calls, ticket| {
+            let mut call = Box::pin(consumer.queue.clone().submit(RequestKind::Write, vec![1], ticket));
             let mut context = Context::from_waker(Waker::noop());
             assert!(call.as_mut().poll(&mut context).is_pending());
             let request = consumer.take().0.next().unwrap();
-            calls.begin(request, now);
+            calls.submit(request, now);
             call
         };
-        let answer = |calls: &mut Calls, session, request| {
+        let respond = |calls: &mut Calls, session, request| {
             let (status, leader, view) = (ReplyStatus::Ok, ReplicaId(0), View(0));
             let reply =
                 ClientReply { status, leader, view, client: session, request, attempt: 1, result: b"" };
             assert!(calls.on_packet(&Packet::Reply(reply), now));
             calls.wake_callers();
         };
-        let first = begin(&mut calls, Some(ticket));
-        let other = begin(&mut calls, None);
-        let others = calls.lines[1].id;
-        answer(&mut calls, 7, 1);
-        answer(&mut calls, others, 1);
-        let second = begin(&mut calls, Some(ticket.next()));
-        let third = begin(&mut calls, None);
-        answer(&mut calls, 7, 2);
+        let first = submit(&mut calls, Some(ticket));
+        let other = submit(&mut calls, None);
+        let other_id = calls.slots[1].id;
+        respond(&mut calls, 7, 1);
+        respond(&mut calls, other_id, 1);
+        let second = submit(&mut calls, Some(ticket.next()));
+        let third = submit(&mut calls, None);
+        respond(&mut calls, 7, 2);
         assert_eq!(pollster::block_on(first), Ok(vec![]));
         assert_eq!(pollster::block_on(other), Ok(vec![]));
         assert_eq!(pollster::block_on(second), Ok(vec![]));
-        assert!(!calls.by_session.contains_key(&7), "its line has another session");
+        assert!(!calls.by_session.contains_key(&7), "the slot has a new session");
         drop(third);
     }
 }

@@ -1,4 +1,4 @@
-//! What becomes of a request that failed.
+//! Errors of reads and writes.
 
 use super::session::RequestError;
 
@@ -24,8 +24,8 @@ impl WriteError {
         reason
     }
 
-    /// The same, of a write that an earlier life of its caller may have sent as well: what became of that one is not known here.
-    pub(crate) fn of_ticket(self) -> Self {
+    /// Adjusts the error for a write with a ticket. The caller may have sent it before a restart, so its outcome is unknown.
+    pub(crate) fn for_ticket(self) -> Self {
         match self {
             Self::NotApplied(reason) if !matches!(reason, Reason::TooLong { .. } | Reason::Unwritable(_)) => {
                 Self::Unknown(reason)
@@ -34,7 +34,7 @@ impl WriteError {
         }
     }
 
-    /// The same, for a request that changes nothing.
+    /// Returns only the cause, which is all that matters for a read.
     pub(crate) fn into_reason(self) -> Reason {
         let (Self::NotApplied(reason) | Self::Applied(reason) | Self::Unknown(reason)) = self;
         reason

@@ -1,7 +1,7 @@
-//! Members come, go and move while the group serves: for an operator, or a program that looks after a group.
+//! The client for online membership changes.
 
+mod probe;
 mod recovery;
-mod roll;
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -10,23 +10,23 @@ use std::time::{Duration, Instant};
 use electrode::abi::MEMBERS_MAX;
 use electrode::types::ReplicaId;
 
-use self::roll::Roll;
+use self::probe::MemberProbe;
 use super::session::Group;
 use super::socket::{ignore_transient, open_socket};
 use crate::config::ClusterConfig;
 pub use crate::core::identity::{Recovery, RecoveryError};
-use crate::wire::message::{Packet, Standing};
-use crate::wire::place::Places;
+use crate::wire::address::MemberAddresses;
+use crate::wire::message::{ChangeStatus, Packet};
 use crate::wire::recovery::{Datagram, Response, Step};
 
-/// Between two questions: the leader makes a step with each.
-const STEP: Duration = Duration::from_millis(10);
-/// After which it is said that nobody answers.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// How long a list waits for the rest, once one member has answered.
-const STRAGGLERS: Duration = Duration::from_millis(200);
-/// Progress that differs in its numbers only is told so often.
-const AGAIN: Duration = Duration::from_secs(1);
+/// The interval between requests. Each request lets the leader advance the change by one step.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long to wait before reporting that no member responds.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a listing waits for more members after the latest one has responded.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(200);
+/// The shortest interval between progress reports that differ only in their numbers.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An error from a membership change.
 #[derive(Debug, thiserror::Error)]
@@ -90,8 +90,8 @@ pub struct Membership {
     socket: UdpSocket,
     group: Group,
     timeout: Duration,
-    only_tries: bool,
-    tell: Box<dyn FnMut(&str) + Send>,
+    dry_run: bool,
+    on_progress: Box<dyn FnMut(&str) + Send>,
 }
 
 impl std::fmt::Debug for Membership {
@@ -112,7 +112,7 @@ impl Membership {
     pub fn connect(config: &ClusterConfig) -> io::Result<Self> {
         let group = Group::with_key_of(config).map_err(io::Error::other)?;
         let socket = open_socket(&group)?;
-        Ok(Self { socket, group, timeout: Self::TIMEOUT, only_tries: false, tell: Box::new(|_| ()) })
+        Ok(Self { socket, group, timeout: Self::TIMEOUT, dry_run: false, on_progress: Box::new(|_| ()) })
     }
 
     /// Sets the timeout of each change.
@@ -123,14 +123,14 @@ impl Membership {
 
     /// If `true`, only checks whether changes are possible.
     #[must_use]
-    pub fn dry_run(self, only_tries: bool) -> Self {
-        Self { only_tries, ..self }
+    pub fn dry_run(self, enabled: bool) -> Self {
+        Self { dry_run: enabled, ..self }
     }
 
     /// Sets a callback that reports what a change is waiting for.
     #[must_use]
-    pub fn progress(self, tell: impl FnMut(&str) + Send + 'static) -> Self {
-        Self { tell: Box::new(tell), ..self }
+    pub fn progress(self, on_progress: impl FnMut(&str) + Send + 'static) -> Self {
+        Self { on_progress: Box::new(on_progress), ..self }
     }
 
     /// Returns the group as currently known.
@@ -145,27 +145,27 @@ impl Membership {
     ///
     /// Fails if the socket fails.
     pub fn list(&mut self) -> io::Result<Vec<Member>> {
-        self.list_within(PATIENCE)
+        self.list_within(RESPONSE_TIMEOUT)
     }
 
-    /// Like [`Self::list`], but waits up to `patience` for the first response.
+    /// Like [`Self::list`], but waits up to `timeout` for the first response.
     ///
     /// # Errors
     ///
     /// Fails if the socket fails.
-    pub fn list_within(&mut self, patience: Duration) -> io::Result<Vec<Member>> {
-        let mut roll = Roll::new(&self.group);
-        let mut deadline = Instant::now() + patience;
+    pub fn list_within(&mut self, timeout: Duration) -> io::Result<Vec<Member>> {
+        let mut probe = MemberProbe::new(&self.group);
+        let mut deadline = Instant::now() + timeout;
         while Instant::now() < deadline
-            && self.group.active().iter().any(|member| !roll.heard.contains_key(&member))
+            && self.group.active().iter().any(|member| !probe.responders.contains_key(&member))
         {
-            let before = roll.heard.len();
-            self.round(&mut roll, None, |_| ())?;
-            if roll.heard.len() > before {
-                deadline = Instant::now() + STRAGGLERS;
+            let before = probe.responders.len();
+            self.poll_members(&mut probe, None, |_| ())?;
+            if probe.responders.len() > before {
+                deadline = Instant::now() + STRAGGLER_TIMEOUT;
             }
         }
-        Ok(roll.members())
+        Ok(probe.members())
     }
 
     /// Promotes a learner to a voter, once it has caught up.
@@ -174,9 +174,9 @@ impl Membership {
     ///
     /// Fails if the change is refused, no leader responds, or the socket fails. After
     /// [`MembershipError::TimedOut`], the change may still complete.
-    #[doc(alias = "promote", alias = "add_voter")]
-    pub fn add(&mut self, member: usize) -> Result<Change, MembershipError> {
-        self.change_vote(member, true)
+    #[doc(alias = "add_voter")]
+    pub fn promote(&mut self, member: usize) -> Result<Change, MembershipError> {
+        self.set_voter(member, true)
     }
 
     /// Demotes a voter to a learner. It keeps replicating until it is stopped.
@@ -185,9 +185,9 @@ impl Membership {
     ///
     /// Fails if the change is refused, no leader responds, or the socket fails. After
     /// [`MembershipError::TimedOut`], the change may still complete.
-    #[doc(alias = "demote", alias = "remove_voter")]
-    pub fn remove(&mut self, member: usize) -> Result<Change, MembershipError> {
-        self.change_vote(member, false)
+    #[doc(alias = "remove_voter")]
+    pub fn demote(&mut self, member: usize) -> Result<Change, MembershipError> {
+        self.set_voter(member, false)
     }
 
     /// Promotes `new`, then demotes `old`, which may be permanently down.
@@ -204,8 +204,8 @@ impl Membership {
         if old >= self.list()?.len() {
             return Err(MembershipError::Refused(format!("there is no replica {old}")));
         }
-        match self.add(new)? {
-            Change::Done => self.remove(old),
+        match self.promote(new)? {
+            Change::Done => self.demote(old),
             Change::Possible => Ok(Change::Possible),
         }
     }
@@ -219,7 +219,7 @@ impl Membership {
     /// [`MembershipError::TimedOut`], the change may still complete.
     #[doc(alias = "add_learner", alias = "learner")]
     pub fn move_to(&mut self, member: usize, address: SocketAddr) -> Result<Change, MembershipError> {
-        self.request(Step::Move { member: id(member)?, to: address, dry_run: self.only_tries })
+        self.request(Step::Move { member: id(member)?, to: address, dry_run: self.dry_run })
     }
 
     /// Removes a member for good, after demoting it if it votes. It then gets no traffic and holds back neither log compaction nor
@@ -227,9 +227,9 @@ impl Membership {
     ///
     /// # Errors
     /// [`MembershipError::Refused`] if the other voters are no quorum, or if the group needs [`Self::upgrade`] first. Otherwise as for
-    /// [`Self::remove`].
+    /// [`Self::demote`].
     pub fn forget(&mut self, member: usize) -> Result<Change, MembershipError> {
-        self.request(Step::Remove { member: id(member)?, dry_run: self.only_tries })
+        self.request(Step::Remove { member: id(member)?, dry_run: self.dry_run })
     }
 
     /// Moves the group to the newest protocol version. This cannot be undone: older releases can no longer join or open a data
@@ -239,86 +239,101 @@ impl Membership {
     /// [`MembershipError::TimedOut`] if a voter or a running learner has an older release, and [`MembershipError::NoLeader`] if the
     /// leader has.
     pub fn upgrade(&mut self) -> Result<Change, MembershipError> {
-        self.request(Step::Upgrade { dry_run: self.only_tries })
+        self.request(Step::Upgrade { dry_run: self.dry_run })
     }
 
-    fn change_vote(&mut self, member: usize, votes: bool) -> Result<Change, MembershipError> {
-        self.request(Step::Vote { member: id(member)?, votes, dry_run: self.only_tries })
+    fn set_voter(&mut self, member: usize, votes: bool) -> Result<Change, MembershipError> {
+        self.request(Step::Vote { member: id(member)?, votes, dry_run: self.dry_run })
     }
 
     fn request(&mut self, step: Step) -> Result<Change, MembershipError> {
-        let (since, mut waits, mut is_silent) = (Instant::now(), None, false);
-        let timeout = if self.only_tries { self.timeout.min(2 * PATIENCE) } else { self.timeout };
-        let mut roll = Roll::new(&self.group);
-        let (nonce, mut told_at) = (roll.nonce, Instant::now());
-        while since.elapsed() < timeout {
-            let mut answer = None;
-            // Only who leads does anything about it, and the others know where that one is.
-            self.round(&mut roll, Some(step), |packet| match packet {
-                Packet::VoteAnswer(said) if said.nonce == nonce && said.standing != Standing::NotLeader => {
-                    answer = Some((said.standing, said.text.to_owned()));
+        let (start, mut waiting_for, mut reported_no_leader) = (Instant::now(), None, false);
+        let timeout = if self.dry_run { self.timeout.min(2 * RESPONSE_TIMEOUT) } else { self.timeout };
+        let mut probe = MemberProbe::new(&self.group);
+        let (nonce, mut reported_at) = (probe.nonce, Instant::now());
+        while start.elapsed() < timeout {
+            let mut status = None;
+            // Only the leader acts on the request. The other members supply its address.
+            self.poll_members(&mut probe, Some(step), |packet| match packet {
+                Packet::VoteAnswer(reply)
+                    if reply.nonce == nonce && reply.standing != ChangeStatus::NotLeader =>
+                {
+                    status = Some((reply.standing, reply.text.to_owned()));
                 }
                 _ => {}
             })?;
-            match answer {
-                Some((Standing::Done, _)) => return Ok(Change::Done),
-                Some((Standing::Possible, _)) => return Ok(Change::Possible),
-                Some((Standing::Refused, text)) => return Err(MembershipError::Refused(text)),
-                Some((_, text)) if waits.as_ref() != Some(&text) => {
-                    let words = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
-                    if waits.as_deref().is_none_or(|before| words(before) != words(&text))
-                        || told_at.elapsed() > AGAIN
+            match status {
+                Some((ChangeStatus::Done, _)) => return Ok(Change::Done),
+                Some((ChangeStatus::Possible, _)) => return Ok(Change::Possible),
+                Some((ChangeStatus::Refused, text)) => return Err(MembershipError::Refused(text)),
+                Some((_, text)) if waiting_for.as_ref() != Some(&text) => {
+                    let without_digits = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+                    if waiting_for
+                        .as_deref()
+                        .is_none_or(|before| without_digits(before) != without_digits(&text))
+                        || reported_at.elapsed() > PROGRESS_INTERVAL
                     {
-                        (self.tell)(&text);
-                        told_at = Instant::now();
+                        (self.on_progress)(&text);
+                        reported_at = Instant::now();
                     }
-                    waits = Some(text);
+                    waiting_for = Some(text);
                 }
-                None if waits.is_none() && since.elapsed() > PATIENCE && !is_silent => {
-                    is_silent = true;
-                    (self.tell)("no leader has responded yet");
+                None if waiting_for.is_none()
+                    && start.elapsed() > RESPONSE_TIMEOUT
+                    && !reported_no_leader =>
+                {
+                    reported_no_leader = true;
+                    (self.on_progress)("no leader has responded yet");
                 }
                 _ => {}
             }
         }
-        let why = if self.only_tries { MembershipError::Refused } else { MembershipError::TimedOut };
-        Err(waits.map_or(MembershipError::NoLeader, why))
+        let make_error = if self.dry_run { MembershipError::Refused } else { MembershipError::TimedOut };
+        Err(waiting_for.map_or(MembershipError::NoLeader, make_error))
     }
 
-    /// Calls the roll, sends everybody the step, and listens for a [`STEP`].
-    fn round(&self, roll: &mut Roll, step: Option<Step>, mut hear: impl FnMut(Packet<'_>)) -> io::Result<()> {
+    /// Sends every member a probe and the change, if any, then handles responses for one [`POLL_INTERVAL`].
+    fn poll_members(
+        &self,
+        probe: &mut MemberProbe,
+        step: Option<Step>,
+        mut on_packet: impl FnMut(Packet<'_>),
+    ) -> io::Result<()> {
         let (mut packet, mut buffer) = (Vec::new(), [0; 2048]);
         for member in self.group.active().iter() {
-            let change = step.map(|step| roll.requests(member, step)).unwrap_or_default();
-            for payload in change.into_iter().chain([roll.inspection().encode(), roll.question()]) {
+            let change = step.map(|step| probe.requests(member, step)).unwrap_or_default();
+            for payload in change.into_iter().chain([probe.inspect_request().encode(), probe.list_request()])
+            {
                 self.group.encode_payload(&payload, &mut packet);
                 ignore_transient(self.socket.send_to(&packet, self.group.members()[member.index()]))?;
             }
         }
-        let end = Instant::now() + STEP;
-        while let Some(left) = end.checked_duration_since(Instant::now()) {
-            self.socket.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
+        let end = Instant::now() + POLL_INTERVAL;
+        while let Some(remaining) = end.checked_duration_since(Instant::now()) {
+            self.socket.set_read_timeout(Some(remaining.max(Duration::from_millis(1))))?;
             let Some((length, from)) = ignore_transient(self.socket.recv_from(&mut buffer))? else {
                 continue;
             };
             let datagram = self.group.decrypt(&mut buffer[..length]);
             match self.group.parse(datagram) {
-                Some(Packet::Roster(roster)) => roll.hear(&roster, from),
+                Some(Packet::Roster(list)) => probe.on_member_list(&list, from),
                 Some(other) => {
-                    roll.on_packet(&other, from);
-                    hear(other);
+                    probe.on_packet(&other, from);
+                    on_packet(other);
                 }
-                None => response(datagram).into_iter().for_each(|response| roll.on_inspected(&response)),
+                None => {
+                    parse_response(datagram).into_iter().for_each(|response| probe.on_inspected(&response))
+                }
             }
         }
-        let addresses: Vec<_> = roll.members().iter().map(|member| member.address).collect();
-        self.group.follow(&addresses, &Places::default());
-        self.group.mark_removed(roll.removed);
+        let addresses: Vec<_> = probe.members().iter().map(|member| member.address).collect();
+        self.group.update_addresses(&addresses, &MemberAddresses::default());
+        self.group.mark_removed(probe.removed);
         Ok(())
     }
 }
 
-fn response(datagram: &[u8]) -> Option<Response> {
+fn parse_response(datagram: &[u8]) -> Option<Response> {
     Response::parse(electrode::wire::parse(datagram).ok()?.1)
 }
 

@@ -1,27 +1,30 @@
-//! Asking a group: one session is one request at a time, executed once whatever the network does.
+//! Clients of a group. Each session runs one request at a time, and applies writes at most once despite loss and duplication.
 
-pub(crate) mod bell;
 mod busy_poll;
 mod call;
 pub(crate) mod calls;
+pub(crate) mod completions;
 pub mod copy;
+pub(crate) mod doorbell;
 mod error;
-pub(crate) mod handout;
 pub mod membership;
 pub(crate) mod packets;
 pub(crate) mod queue;
+pub mod read_batch;
 mod remote;
-pub mod rows;
+pub(crate) mod requests;
 pub mod session;
 pub mod socket;
 mod ticket;
-pub(crate) mod verbs;
 mod waiting;
 mod writer;
 
 pub use call::Call;
 pub use error::{Reason, WriteError};
 pub use remote::{Client, RawClient};
-pub use socket::is_passing;
+pub use socket::is_transient;
 pub use ticket::Ticket;
 pub use writer::Writer;
+
+#[doc(hidden)]
+pub use crate::compat::client::*;

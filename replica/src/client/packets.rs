@@ -1,59 +1,55 @@
-//! Packets that wait to be handed on, back to back.
+//! A queue of packets in one contiguous buffer.
 
-/// Memory that is kept for the next ones.
-const KEPT_BYTES: usize = 1 << 20;
+/// The capacity that `clear` retains.
+const RETAINED_BYTES: usize = 1 << 20;
 
-/// Packets in order, each with a number that says whose it is.
+/// A sequence of packets, each with a tag such as the recipient's index.
 #[derive(Debug, Default)]
 pub(crate) struct Packets {
     bytes: Vec<u8>,
-    /// Number and end of each.
+    /// The tag and end offset of each packet.
     packets: Vec<(usize, usize)>,
 }
 
 impl Packets {
-    /// Appends one.
-    pub fn push(&mut self, number: usize, packet: &[u8]) {
-        self.push_with(number, |out| out.extend_from_slice(packet));
+    pub fn push(&mut self, tag: usize, packet: &[u8]) {
+        self.push_with(tag, |out| out.extend_from_slice(packet));
     }
 
     /// Appends the packet that `write` appends to its argument.
-    pub fn push_with(&mut self, number: usize, write: impl FnOnce(&mut Vec<u8>)) {
+    pub fn push_with(&mut self, tag: usize, write: impl FnOnce(&mut Vec<u8>)) {
         write(&mut self.bytes);
-        self.packets.push((number, self.bytes.len()));
+        self.packets.push((tag, self.bytes.len()));
     }
 
-    /// Number and bytes of each, in order.
+    /// Returns the tag and bytes of each packet, in order.
     pub fn iter(&self) -> impl Iterator<Item = (usize, &[u8])> {
         let mut start = 0;
-        self.packets.iter().map(move |&(number, end)| {
+        self.packets.iter().map(move |&(tag, end)| {
             let packet = &self.bytes[start..end];
             start = end;
-            (number, packet)
+            (tag, packet)
         })
     }
 
-    /// How many there are.
     pub fn count(&self) -> usize {
         self.packets.len()
     }
 
-    /// Bytes of all.
+    /// Returns the total length of all packets.
     pub fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.packets.is_empty()
     }
 
-    /// Forgets all of them.
     pub fn clear(&mut self) {
-        self.clear_to(KEPT_BYTES);
+        self.clear_to(RETAINED_BYTES);
     }
 
-    /// Forgets all of them, and keeps at most `capacity` bytes of memory.
+    /// Removes all packets, and retains at most `capacity` bytes of memory.
     pub fn clear_to(&mut self, capacity: usize) {
         self.bytes.clear();
         self.bytes.shrink_to(capacity);

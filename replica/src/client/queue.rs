@@ -9,12 +9,12 @@ use std::time::Instant;
 use electrode::types::View;
 use tokio::sync::oneshot;
 
-use super::bell::{Bell, Listener};
 use super::busy_poll::BusyPoll;
-use super::handout::Handed;
+use super::completions::Completion;
+use super::doorbell::{Doorbell, Listener};
 use super::packets::Packets;
 use super::{Reason, Ticket, WriteError};
-use crate::machine::Verb;
+use crate::machine::RequestKind;
 
 /// Requests that the consumer takes between two polls of the network.
 const BURST: usize = 64;
@@ -25,7 +25,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What the writes of one [`Writer`](super::Writer) share.
+/// State shared by the writes of one [`Writer`](super::Writer).
 #[derive(Debug, Default)]
 pub(crate) struct Sequence {
     /// The consumer's index of the latest write, while that is in flight.
@@ -44,26 +44,26 @@ pub(crate) enum Mode {
     /// The next write of a sequence, with the view that fences it.
     Ordered(SharedSequence, Option<View>),
     /// Sends nothing, and completes when a request in its place would start.
-    Turn,
+    Placeholder,
 }
 
 /// A request for which the consumer runs the session.
 #[derive(Debug)]
 pub(crate) struct Request {
-    pub verb: Verb,
+    pub kind: RequestKind,
     pub bytes: Vec<u8>,
     pub mode: Mode,
-    /// Since when it has waited for other requests, if it had to.
+    /// When the request started to wait behind others, if it had to.
     pub queued_at: Option<Instant>,
-    pub answer: oneshot::Sender<Handed>,
+    pub responder: oneshot::Sender<Completion>,
     /// Held until the request completes, even if its caller has gone.
     _counted: Arc<()>,
 }
 
 impl Request {
-    /// Whether nobody needs it any more. An ordered write is part of its sequence even without a caller.
+    /// Returns whether the request can be dropped. An ordered write is part of its sequence even without a caller.
     pub fn is_abandoned(&self) -> bool {
-        self.answer.is_closed() && !matches!(self.mode, Mode::Ordered(..))
+        self.responder.is_closed() && !matches!(self.mode, Mode::Ordered(..))
     }
 }
 
@@ -84,7 +84,7 @@ pub(crate) struct Queue {
     /// Each request that has not completed holds a clone.
     counter: Arc<()>,
     requests_max: usize,
-    pub bell: Bell,
+    pub doorbell: Doorbell,
     pub busy_poll: BusyPoll,
 }
 
@@ -96,7 +96,7 @@ impl Queue {
     /// Makes the consumer run its loop once more, to see a flag or command that was set before this call.
     pub fn notify(&self) {
         self.pending().notified = true;
-        self.bell.ring();
+        self.doorbell.ring();
     }
 
     pub fn stop_reason(&self) -> Reason {
@@ -106,62 +106,62 @@ impl Queue {
     /// Submits a request and waits for its response.
     pub async fn submit(
         self: Arc<Self>,
-        verb: Verb,
+        kind: RequestKind,
         bytes: Vec<u8>,
         ticket: Option<Ticket>,
     ) -> Result<Vec<u8>, WriteError> {
-        let completion = self.enqueue(verb, bytes, ticket.map_or(Mode::Independent, Mode::Ticket), None)?;
+        let completion = self.enqueue(kind, bytes, ticket.map_or(Mode::Independent, Mode::Ticket), None)?;
         self.response(completion).await
     }
 
-    /// For backpressure, waits until the earlier requests have started, and returns since when it had to wait. It reserves nothing,
-    /// because the caller may never poll it again.
+    /// Waits until the earlier requests have started, for backpressure. Returns when the wait began, if there
+    /// was one. It reserves nothing, because the caller may never poll it again.
     pub async fn wait_for_turn(&self) -> Result<Option<Instant>, WriteError> {
         if Arc::strong_count(&self.counter) <= self.requests_max {
             return Ok(None);
         }
         let since = Instant::now();
         // The caller's request reports a timeout or a stop.
-        let _ = self.enqueue(Verb::Write, Vec::new(), Mode::Turn, None)?.await;
+        let _ = self.enqueue(RequestKind::Write, Vec::new(), Mode::Placeholder, None)?.await;
         Ok(Some(since))
     }
 
     /// Passes a request to the consumer, which completes it whether or not its caller is polled.
     pub fn enqueue(
         &self,
-        verb: Verb,
+        kind: RequestKind,
         bytes: Vec<u8>,
         mode: Mode,
         queued_at: Option<Instant>,
-    ) -> Result<oneshot::Receiver<Handed>, WriteError> {
-        let (answer, completion) = oneshot::channel();
+    ) -> Result<oneshot::Receiver<Completion>, WriteError> {
+        let (responder, completion) = oneshot::channel();
         match &mut *self.pending() {
             Pending { closed: Some(reason), .. } => return Err(not_started(reason)),
             open => open.requests.push_back(Request {
-                verb,
+                kind,
                 bytes,
                 mode,
                 queued_at,
-                answer,
+                responder,
                 _counted: Arc::clone(&self.counter),
             }),
         }
-        self.bell.ring();
+        self.doorbell.ring();
         Ok(completion)
     }
 
     /// Waits for the response to an enqueued request.
-    pub async fn response(&self, completion: oneshot::Receiver<Handed>) -> Result<Vec<u8>, WriteError> {
+    pub async fn response(&self, completion: oneshot::Receiver<Completion>) -> Result<Vec<u8>, WriteError> {
         let completed = match self.busy_poll.try_claim() {
             // The box keeps the futures of all other calls small.
             Some(permit) => Box::pin(self.busy_poll.wait(permit, completion)).await,
             None => completion.await,
         };
-        let (answer, others) = completed.map_err(|_| WriteError::Unknown(self.stop_reason()))?;
+        let (outcome, others) = completed.map_err(|_| WriteError::Unknown(self.stop_reason()))?;
         if let Some(others) = others {
-            others.go_on();
+            others.drain();
         }
-        answer
+        outcome
     }
 
     /// Takes all queued requests, in place of a consumer that is blocked.
@@ -173,13 +173,13 @@ impl Queue {
     pub fn close(&self, reason: &str) {
         self.pending().closed.get_or_insert_with(|| reason.to_owned());
         for request in self.steal() {
-            let _ = request.answer.send((Err(not_started(reason)), None));
+            let _ = request.responder.send((Err(not_started(reason)), None));
         }
     }
 
     /// Submits a linearizable read.
     pub async fn read(self: Arc<Self>, query: Vec<u8>) -> Result<Vec<u8>, Reason> {
-        self.submit(Verb::Read, query, None).await.map_err(WriteError::into_reason)
+        self.submit(RequestKind::Read, query, None).await.map_err(WriteError::into_reason)
     }
 }
 
@@ -203,7 +203,7 @@ impl Consumer {
             pending: Mutex::default(),
             counter: Arc::default(),
             requests_max,
-            bell: Bell::new()?,
+            doorbell: Doorbell::new()?,
             busy_poll: BusyPoll::new(),
         });
         Ok(Self { queue, listener: Listener::default(), requests: Vec::new(), packets: Packets::default() })
@@ -221,13 +221,13 @@ impl Consumer {
 
     /// Arms the bell until [`Self::unpark`]. Returns whether the thread may sleep.
     pub fn park(&mut self) -> bool {
-        self.listener.arm(&self.queue.bell);
+        self.listener.arm(&self.queue.doorbell);
         let mut pending = self.queue.pending();
         !std::mem::take(&mut pending.notified) && pending.requests.is_empty() && pending.packets.is_empty()
     }
 
     pub fn unpark(&mut self) {
-        self.listener.disarm(&self.queue.bell);
+        self.listener.disarm(&self.queue.doorbell);
     }
 }
 
@@ -243,7 +243,7 @@ thread_local! {
 }
 
 /// Makes [`join`] treat the calling thread as a part of `owner`.
-pub(crate) fn belong_to(owner: ThreadId) {
+pub(crate) fn set_owner_thread(owner: ThreadId) {
     OWNER.set(Some(owner));
 }
 
@@ -251,7 +251,7 @@ pub(crate) fn belong_to(owner: ThreadId) {
 pub(crate) fn join(thread: Option<JoinHandle<()>>) {
     let own = OWNER.get().unwrap_or_else(|| std::thread::current().id());
     if let Some(thread) = thread.filter(|thread| thread.thread().id() != own) {
-        // The callers have been told why it ended.
+        // The callers have already received the reason for its exit.
         let _ = thread.join();
     }
 }

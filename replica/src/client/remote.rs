@@ -1,4 +1,4 @@
-//! A client for processes that are no members: a thread with a socket of its own.
+//! Clients for processes outside the group. Each runs a background thread with its own socket.
 
 use std::fmt;
 use std::io;
@@ -13,15 +13,15 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::calls::Calls;
 use super::queue::{Consumer, Queue, join};
-use super::rows::Rows;
+use super::read_batch::ReadBatcher;
 use super::session::Group as Members;
-use super::socket::{is_passing, open_socket};
-use super::{Call, Reason, Ticket, WriteError, Writer, verbs};
+use super::socket::{is_transient, open_socket};
+use super::{Call, Reason, Ticket, WriteError, Writer, requests};
 use crate::api::Api;
 use crate::config::group::Group;
-use crate::machine::Verb;
+use crate::machine::RequestKind;
 
-/// Requests that are under way at a time.
+/// The maximum number of requests in flight.
 const REQUESTS_MAX: usize = 1024;
 /// Datagrams that are received between two polls of the queue.
 const BURST: usize = 64;
@@ -88,7 +88,7 @@ impl<A: Api> Client<A> {
     /// If the [`Call`] is dropped after its first poll, the command may still be applied, at most once.
     #[doc(alias = "propose")]
     pub fn write(&self, command: A::Command) -> Call<A::Response, WriteError> {
-        verbs::write::<A>(&self.raw.0.queue, &command, None)
+        requests::write::<A>(&self.raw.0.queue, &command, None)
     }
 
     /// Like [`Self::write`], but the command is applied exactly once even if the caller restarts and retries
@@ -103,7 +103,7 @@ impl<A: Api> Client<A> {
     ///
     /// After dropping the call, retry with the same ticket and command to learn the outcome.
     pub fn write_as(&self, ticket: Ticket, command: A::Command) -> Call<A::Response, WriteError> {
-        verbs::write::<A>(&self.raw.0.queue, &command, Some(ticket))
+        requests::write::<A>(&self.raw.0.queue, &command, Some(ticket))
     }
 
     /// Opens a session and returns its first [`Ticket`].
@@ -129,7 +129,7 @@ impl<A: Api> Client<A> {
     /// read.
     #[doc(alias = "linearizable", alias = "ReadIndex")]
     pub fn read(&self, query: A::Query) -> Call<A::Response, Reason> {
-        verbs::read::<A, _>(&query, |query| self.raw.0.queue.clone().read(query))
+        requests::read::<A, _>(&query, |query| self.raw.0.queue.clone().read(query))
     }
 }
 
@@ -165,15 +165,15 @@ impl RawClient {
         let consumer = Consumer::new(REQUESTS_MAX)?;
         let queue = Arc::clone(&consumer.queue);
         let stop = Arc::new(AtomicBool::new(false));
-        let line = Line {
+        let worker = Worker {
             calls: Calls::new(members.clone().without_key(), 0, REQUESTS_MAX),
-            rows: Rows::default(),
+            read_batcher: ReadBatcher::default(),
             group: members,
             socket,
             consumer,
             stop: Arc::clone(&stop),
         };
-        let thread = std::thread::Builder::new().name("electrode-client".into()).spawn(|| line.run())?;
+        let thread = std::thread::Builder::new().name("electrode-client".into()).spawn(|| worker.run())?;
         Ok(Self(Arc::new(Inner { queue, stop, thread: Some(thread) })))
     }
 
@@ -189,7 +189,7 @@ impl RawClient {
     /// If the [`Call`] is dropped after its first poll, the command may still be applied, at most once.
     #[doc(alias = "propose")]
     pub fn write(&self, command: Vec<u8>) -> Call<Vec<u8>, WriteError> {
-        Call::new(self.0.queue.clone().submit(Verb::Write, command, None))
+        Call::new(self.0.queue.clone().submit(RequestKind::Write, command, None))
     }
 
     /// The byte-level counterpart of [`Client::write_as`].
@@ -198,7 +198,7 @@ impl RawClient {
     ///
     /// As for [`Client::write_as`].
     pub fn write_as(&self, ticket: Ticket, command: Vec<u8>) -> Call<Vec<u8>, WriteError> {
-        Call::new(verbs::write_raw(self.0.queue.clone(), command, Some(ticket)))
+        Call::new(requests::write_raw(self.0.queue.clone(), command, Some(ticket)))
     }
 
     /// Opens a session and returns its first [`Ticket`]. Only a write registers a session, so pass a command that your state machine
@@ -219,7 +219,7 @@ impl RawClient {
     /// # }
     /// ```
     pub fn session(&self, no_op: Vec<u8>) -> Call<Ticket, WriteError> {
-        verbs::session(&self.0.queue, no_op)
+        requests::session(&self.0.queue, no_op)
     }
 
     /// Returns a new [`Writer`], for writes that are ordered, are fenced by view, or report their op.
@@ -240,17 +240,17 @@ impl RawClient {
     }
 }
 
-/// What the thread has.
-struct Line {
+/// The state of the client's thread.
+struct Worker {
     calls: Calls,
-    rows: Rows,
+    read_batcher: ReadBatcher,
     group: Members,
     socket: UdpSocket,
     consumer: Consumer,
     stop: Arc<AtomicBool>,
 }
 
-impl Line {
+impl Worker {
     fn run(mut self) {
         let (mut buffer, mut packet) = ([0; 2048], Vec::new());
         let reason = loop {
@@ -258,16 +258,16 @@ impl Line {
                 break "the client was dropped".to_owned();
             }
             let (requests, _) = self.consumer.take();
-            let taken = requests.len() > 0;
-            requests.for_each(|request| self.calls.begin(request, Instant::now()));
-            let heard = match self.receive(&mut buffer) {
-                Ok(heard) => heard,
+            let has_requests = requests.len() > 0;
+            requests.for_each(|request| self.calls.submit(request, Instant::now()));
+            let received = match self.receive(&mut buffer) {
+                Ok(received) => received,
                 Err(error) => break format!("its socket failed: {error}"),
             };
             self.calls.on_time(Instant::now());
             self.send(&mut packet);
             self.calls.wake_callers();
-            if taken || heard {
+            if has_requests || received {
                 continue;
             }
             if self.consumer.park() {
@@ -284,7 +284,7 @@ impl Line {
             match self.socket.recv(buffer) {
                 Ok(length) => {
                     let now = Instant::now();
-                    self.rows.receive(
+                    self.read_batcher.receive(
                         &self.group,
                         self.group.decrypt(&mut buffer[..length]),
                         now,
@@ -294,7 +294,7 @@ impl Line {
                     );
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(count > 0),
-                Err(error) if is_passing(&error) => {}
+                Err(error) if is_transient(&error) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -303,19 +303,19 @@ impl Line {
 
     fn send(&mut self, packet: &mut Vec<u8>) {
         while let Some(outgoing) = self.calls.take_outgoing() {
-            // What does not leave is lost like any datagram, whatever the reason: the timers go on.
+            // A failed send is treated as packet loss, which the retry timers handle.
             let send = |member: usize, datagram: &[u8]| {
                 drop(self.socket.send_to(datagram, self.group.members()[member]))
             };
             let now = Instant::now();
             for (member, payload) in outgoing.iter() {
-                if !self.rows.keep(member, payload, now) {
+                if !self.read_batcher.try_buffer(member, payload, now) {
                     self.group.encode_payload(payload, packet);
                     send(member, packet);
                 }
             }
-            self.rows.send(&self.group, now, send);
-            self.calls.sent(outgoing);
+            self.read_batcher.send(&self.group, now, send);
+            self.calls.recycle(outgoing);
         }
     }
 
@@ -323,8 +323,10 @@ impl Line {
         let until = self.calls.deadline().map(|at| at.saturating_duration_since(Instant::now()));
         let time = until.unwrap_or(Duration::from_secs(3600));
         let time = Timespec { tv_sec: time.as_secs() as i64, tv_nsec: time.subsec_nanos().into() };
-        let mut fds =
-            [PollFd::new(&self.socket, PollFlags::IN), PollFd::new(&self.consumer.queue.bell, PollFlags::IN)];
+        let mut fds = [
+            PollFd::new(&self.socket, PollFlags::IN),
+            PollFd::new(&self.consumer.queue.doorbell, PollFlags::IN),
+        ];
         // A signal ends it early, which does no harm.
         let _ = poll(&mut fds, Some(&time));
     }

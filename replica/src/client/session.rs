@@ -1,21 +1,19 @@
-//! One client session: numbered requests, each executed once, over datagrams that may be lost. Sans-IO: the
-//! command line client, the load generator and the RESP front-end all drive this.
+//! A client session: numbered requests that are applied at most once over lossy datagrams. It is sans-IO, and
+//! is shared by the command line client, the load generator and the Redis front end.
 //!
-//! A request is sent to the replica that is believed to lead, again when no answer comes in time, and
-//! elsewhere when an answer says who leads. All copies carry the same number, so however many arrive, the
-//! command is executed once. When the client gives up it cannot know whether the command was executed: the
-//! session ends there ([`Session::renew`] starts another), for a late copy must not meet a reused number.
+//! A request goes to the presumed leader, is retried after a timeout, and follows redirects. All copies carry
+//! the same number, so the group applies the command at most once. When the client gives up on a write, its
+//! outcome is unknown. The session then takes a new ID ([`Session::renew`]), so that a delayed copy never
+//! matches a reused number.
 //!
 //! A command that does not fit a datagram goes out in fragments (`upload`), within a congestion window (`flow`). Nothing can have
 //! been applied until the last fragment is sent. A result that does not fit is requested in blocks (`download`); if the leader no
 //! longer has it, the session repeats the request.
 //!
-//! Reads change nothing, so none of this matters to them: they may be executed any
-//! number of times, take no number from the writes ([`READ`]), and one without an answer has not been applied.
+//! Reads have no effect, so they may be executed any number of times. They are numbered separately from writes ([`READ`]).
 
 mod addresses;
-mod answers;
-mod copies;
+mod attempts;
 mod credential;
 mod cutting;
 mod discovery;
@@ -24,6 +22,7 @@ mod error;
 mod flow;
 mod group;
 mod refusal;
+mod responses;
 mod timer;
 mod transfer;
 mod upload;
@@ -32,7 +31,7 @@ use std::hash::{BuildHasher, Hasher};
 use std::marker::PhantomData;
 use std::time::{Duration, Instant};
 
-use self::copies::Copies;
+use self::attempts::Attempts;
 use self::discovery::Discovery;
 use self::download::{Download, Prefix};
 use self::refusal::Cancelling;
@@ -40,46 +39,46 @@ use self::timer::ResponseTime;
 use self::upload::Upload;
 use super::Ticket;
 use super::packets::Packets;
-use crate::machine::Verb;
+use crate::machine::RequestKind;
 use crate::wire::cancellation::Cancellation;
-use crate::wire::message::{ClientRequest, LOCAL, Packet, READ, WINDOW_PARTS, part_bytes_max};
+use crate::wire::message::{ClientRequest, LOCAL, Packet, READ, WINDOW_FRAGMENTS, part_bytes_max};
 use electrode::abi::HEADER_BYTES;
 use electrode::types::View;
 
 pub use error::RequestError;
-pub(crate) use group::SHORT_BYTES;
+pub(crate) use group::MIN_MTU_PAYLOAD_BYTES;
 pub use group::{CommandTooLong, Group};
 
-/// A number that no other session has: from the system's entropy, never zero.
+/// Returns a random non-zero ID.
 pub fn random_id() -> u64 {
     // Every RandomState has keys of its own, seeded by the system.
     std::hash::RandomState::new().build_hasher().finish().max(1)
 }
 
-/// Longest command or fragment that goes in one packet to a member that is near.
-const NEAR_BYTES_MAX: usize = 16 * 1024;
+/// The longest command or fragment in one packet to the member in this process.
+const LOCAL_PACKET_BYTES_MAX: usize = 16 * 1024;
 
-/// What to do next.
+/// The action that the caller must take next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Send [`Session::packets`] to [`Session::target`], before the next step replaces them.
-    /// The session's id may have changed: whoever finds sessions by it looks again.
+    /// The session's ID may have changed, so callers that index sessions by ID must check it.
     Send,
-    /// Nothing until then, unless a reply comes.
+    /// Wait for a reply, at most until this time.
     Wait(Instant),
-    /// The result of the command is there: [`Session::result`].
+    /// The request has completed. See [`Session::result`].
     Done,
-    /// It failed; the session has been renewed where its fate is open.
+    /// The request has failed. If its outcome is unknown, the session has a new ID.
     Failed(RequestError),
 }
 
-/// Commands that say themselves what they want.
+/// A command encoding that distinguishes reads from writes.
 pub trait Commands {
-    /// Whether a command reads or writes.
-    fn verb(command: &[u8]) -> Verb;
+    /// Returns whether a command is a read or a write.
+    fn verb(command: &[u8]) -> RequestKind;
 }
 
-/// A session with at most one request under way. `C` are the commands of its group, if they say what they want.
+/// A session with at most one request in flight. `C` may implement [`Commands`] to classify requests.
 #[derive(Debug)]
 pub struct Session<C = ()> {
     commands: PhantomData<fn() -> C>,
@@ -134,7 +133,7 @@ pub struct Session<C = ()> {
     waits_since: Option<Instant>,
     /// When a request that fits a datagram is repeated to the same member before the first retry.
     probe_at: Option<Instant>,
-    copies: Copies,
+    copies: Attempts,
     cancelling: Option<Box<Cancelling>>,
     /// Sends since there was progress, whole or not.
     tries: u32,
@@ -155,22 +154,22 @@ pub struct Session<C = ()> {
 }
 
 impl<C: Commands> Session<C> {
-    /// [`Self::begin_as`] what the command says.
+    /// Like [`Self::begin_as`], but derives the request kind from the command.
     ///
     /// # Panics
-    /// As that one does.
+    /// As for [`Self::begin_as`].
     pub fn begin(&mut self, group: &Group, command: &[u8], now: Instant) {
         self.begin_as(group, C::verb(command), command, now);
     }
 }
 
 impl<C> Session<C> {
-    /// A new session with a random id that first asks member `target`.
+    /// Creates a session with a random ID that contacts member `target` first.
     pub fn new(target: usize) -> Self {
         Self::with_id(random_id(), target)
     }
 
-    /// A new session with an id of the caller's making, which nobody may ever have used before.
+    /// Creates a session with the given ID, which must never have been used before.
     pub fn with_id(id: u64, target: usize) -> Self {
         let now = Instant::now();
         Self {
@@ -205,7 +204,7 @@ impl<C> Session<C> {
             response_times: Default::default(),
             waits_since: None,
             probe_at: None,
-            copies: Copies::default(),
+            copies: Attempts::default(),
             tries: 0,
             redirects: 0,
             asked: target,
@@ -219,46 +218,46 @@ impl<C> Session<C> {
         }
     }
 
-    /// Its reads are answered by whoever is asked, from what it has: they may be old, and need no leader.
+    /// Makes any member serve reads from its own state. Such reads need no leader, but may be stale.
     #[must_use]
     pub fn with_local_reads(self) -> Self {
         Self { local: LOCAL, ..self }
     }
 
-    /// `member` is reached without a network, so a command of some datagrams goes to it in one packet, and in plaintext.
+    /// Declares that `member` runs in this process. Packets to it are unencrypted and may exceed the datagram size.
     #[must_use]
-    pub fn beside(self, member: usize) -> Self {
+    pub fn with_local_member(self, member: usize) -> Self {
         Self { near: Some(member), ..self }
     }
 
-    /// A session that its caller began in another life, and of which nobody else knows.
+    /// Resumes the session of a ticket, which the caller must own exclusively.
     pub fn of_ticket(ticket: Ticket) -> Self {
         let mut session = Self::with_id(ticket.session, 0);
         (session.writes, session.is_kept) = (ticket.number - 1, true);
         session
     }
 
-    /// The session's id.
+    /// Returns the session's ID.
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// Number of the request under way.
+    /// Returns the number of the current request.
     pub fn request(&self) -> u64 {
         self.request
     }
 
-    /// Index of the member to send to.
+    /// Returns the index of the member to send to.
     pub fn target(&self) -> usize {
         self.query().map_or(self.target, |(member, _)| *member)
     }
 
-    /// Turns to another member, which somebody else found to lead.
+    /// Sets the presumed leader, such as one that another session has discovered.
     pub fn set_target(&mut self, target: usize) {
         (self.target, self.left) = (target, None);
     }
 
-    /// What is to be sent: one datagram, or a window of parts.
+    /// Returns the datagrams to send.
     pub fn packets(&self) -> impl Iterator<Item = &[u8]> {
         let single = match self.query() {
             Some((_, query)) => Some(&query[..]),
@@ -273,12 +272,12 @@ impl<C> Session<C> {
         single.filter(|packet| !packet.is_empty()).into_iter().chain(burst)
     }
 
-    /// Bytes of all that is to be sent.
+    /// Returns the total length of [`Self::packets`].
     pub fn bytes(&self) -> usize {
         self.packets().map(<[u8]>::len).sum()
     }
 
-    /// The result of the request that `packet` completed; taken from here if it came in parts.
+    /// Returns the result of the request that `packet` completed.
     pub fn result<'a>(&'a self, packet: &Packet<'a>) -> &'a [u8] {
         match packet {
             Packet::Reply(reply) => reply.result,
@@ -286,7 +285,7 @@ impl<C> Session<C> {
         }
     }
 
-    /// The same, to be kept.
+    /// Like [`Self::result`], but returns an owned result.
     pub fn take_result(&mut self, packet: &Packet<'_>) -> Vec<u8> {
         match packet {
             Packet::Reply(reply) => reply.result.to_vec(),
@@ -294,22 +293,22 @@ impl<C> Session<C> {
         }
     }
 
-    /// Length of the result that comes in parts, if one does.
-    pub fn pull_bytes(&self) -> Option<usize> {
+    /// Returns the length of the result that is being downloaded, if any.
+    pub fn download_bytes(&self) -> Option<usize> {
         self.download.as_ref().map(|download| download.total_bytes())
     }
 
-    /// Whether a request is under way.
+    /// Returns whether a request is in flight.
     pub fn is_busy(&self) -> bool {
         self.busy
     }
 
-    /// When the request under way was begun.
+    /// Returns when the current request started.
     pub fn started(&self) -> Instant {
         self.started
     }
 
-    /// When [`Session::on_time`] has something to do.
+    /// Returns when to call [`Session::on_time`].
     pub fn resend_at(&self) -> Instant {
         let at = self
             .probe_at
@@ -318,30 +317,30 @@ impl<C> Session<C> {
         self.discovery.as_ref().map_or(at, |discovery| discovery.due.min(at))
     }
 
-    /// When the request under way is given up.
+    /// Returns when the current request times out.
     pub fn deadline(&self, group: &Group) -> Instant {
         self.started + group.timeout().saturating_sub(self.queued)
     }
 
-    /// Copies of the request under way that were sent, and of which the group may have executed one.
+    /// Returns how many complete copies of the current request have been sent.
     pub fn sends(&self) -> u32 {
         self.copies.sent()
     }
 
-    /// Why the last request was refused, if all its copies were.
+    /// Returns why the last request was refused, if all its copies were.
     pub(super) fn refusal(&self) -> Option<&'static str> {
-        (!self.copies.is_open()).then_some(self.reason)
+        (!self.copies.has_outstanding()).then_some(self.reason)
     }
 
-    /// Begins a request: send [`Session::packets`] next.
+    /// Starts a request. Send [`Session::packets`] next.
     ///
     /// # Panics
-    /// If one is under way, or the command was not checked by [`Group::check`].
-    pub fn begin_as(&mut self, group: &Group, verb: Verb, command: &[u8], now: Instant) {
+    /// Panics if a request is in flight, or if the command fails [`Group::check`].
+    pub fn begin_as(&mut self, group: &Group, kind: RequestKind, command: &[u8], now: Instant) {
         assert!(!self.busy, "one request at a time");
         assert!(group.check(command).is_ok(), "the command was checked");
-        self.request = match verb {
-            Verb::Read => {
+        self.request = match kind {
+            RequestKind::Read => {
                 self.left = group
                     .reads_at()
                     .filter(|member| *member != self.target)
@@ -349,7 +348,7 @@ impl<C> Session<C> {
                 self.reads += 1;
                 READ | self.local | self.reads
             }
-            Verb::Write => {
+            RequestKind::Write => {
                 self.writes += 1;
                 self.writes
             }
@@ -361,18 +360,21 @@ impl<C> Session<C> {
         self.retry = if is_near { group.retry() } else { response_time.retry(group) };
         self.pause = self.retry;
         self.resend_at = now + self.pause;
-        self.copies = Copies::default();
+        self.copies = Attempts::default();
         (self.tries, self.redirects) = (1, 0);
         self.is_forgotten = false;
         self.reason = "no response";
         self.short_for = self.short_for.saturating_sub(1);
         let payload_bytes = group.payload_bytes(self.short_for > 0) - self.headroom;
-        if command.len() <= if is_near { NEAR_BYTES_MAX } else { part_bytes_max(payload_bytes) } {
+        if command.len() <= if is_near { LOCAL_PACKET_BYTES_MAX } else { part_bytes_max(payload_bytes) } {
             let request = ClientRequest { client: self.id, request: self.request, attempt: 0, command };
             group.prepare_request(&request, &mut self.packet);
         } else {
-            let upload =
-                Upload::new(command, if is_near { NEAR_BYTES_MAX } else { payload_bytes }, self.target);
+            let upload = Upload::new(
+                command,
+                if is_near { LOCAL_PACKET_BYTES_MAX } else { payload_bytes },
+                self.target,
+            );
             self.upload.insert(Box::new(upload)).start(group, !is_near, now);
             if let Some(at) = self.retransmit_at() {
                 // The path has been measured, perhaps by another session.
@@ -397,9 +399,10 @@ impl<C> Session<C> {
         self.near == Some(self.target)
     }
 
-    /// Records the first response to a request that crossed the network, and returns since when it was awaited.
+    /// Records the first response to a request that crossed the network. Returns when the wait for it began.
     ///
-    /// The wait for a silent member is no response time. It is a multiple of the retry interval, which would then grow with every request.
+    /// Time spent on an unreachable member is not sampled. It is a multiple of the retry interval, which
+    /// would then grow with every request.
     fn measure(&mut self, leader: usize, now: Instant) -> Option<Instant> {
         let since = self.waits_since.take().filter(|_| !self.is_near())?;
         if [leader, self.target].contains(&self.first_asked) {
@@ -409,7 +412,7 @@ impl<C> Session<C> {
     }
 
     /// Starts with the response times that another session has measured.
-    pub(super) fn timed_like(self, other: &Self) -> Self {
+    pub(super) fn with_response_times_of(self, other: &Self) -> Self {
         Self { response_times: other.response_times, ..self }
     }
 
@@ -417,7 +420,7 @@ impl<C> Session<C> {
         self.probe_at = (at < self.resend_at && at + group.retry() <= self.deadline(group)).then_some(at);
     }
 
-    /// Writes what is sent next, and counts it if it is a whole copy of the request.
+    /// Encodes the next packets, and counts an attempt if they complete the request.
     fn write_packets(&mut self, group: &Group, now: Instant) {
         (self.heard, self.asked, self.probe_at) = (false, self.target, None);
         if let Some(discovery) = &mut self.discovery {
@@ -438,13 +441,13 @@ impl<C> Session<C> {
             }
             Some(upload) => upload.write(group, (self.id, self.request), attempt, is_local, &mut self.burst),
         };
-        // A window without the end of the command changes nothing, and is no copy that waits for an answer.
+        // Without its last fragment, the command cannot be applied.
         if whole {
-            self.copies.send(is_local || self.in_process == Some(self.target));
+            self.copies.on_sent(is_local || self.in_process == Some(self.target));
         }
     }
 
-    /// Time passed.
+    /// Fires the timers that are due.
     pub fn on_time(&mut self, group: &Group, now: Instant) -> Step {
         if self.probe_at.take_if(|at| now >= *at).is_some() && now < self.resend_at && !self.heard {
             self.write_packets(group, now);
@@ -468,8 +471,7 @@ impl<C> Session<C> {
             } else {
                 RequestError::Unknown { waited_ms: waited.as_millis() as u64, sends: self.sends() }
             };
-            // A client without time for a second copy would ask a dead replica for ever, or one that is no member
-            // any more.
+            // Otherwise a client whose timeout allows only one attempt would never leave a dead or removed member.
             self.target = self.next_target(group);
             if self.is_read() {
                 self.end();
@@ -478,7 +480,7 @@ impl<C> Session<C> {
             }
             return Step::Failed(error);
         }
-        // A question that was lost is asked once more; then the result counts as gone.
+        // A download is retried once. After that, the session repeats the request.
         if self.download.as_mut().is_some_and(|download| download.retry()) {
             self.postpone_retry(group, now);
             return self.flush(group, now);
@@ -489,26 +491,25 @@ impl<C> Session<C> {
         self.pause_upload();
         let deadline = self.deadline(group);
         if now + group.retry() > deadline && self.copies.is_settled() && !self.is_read() {
-            // Too late for another copy to be settled by then.
+            // Another attempt could not be refused before the deadline, so it would only make the outcome unknown.
             self.resend_at = deadline;
             return Step::Wait(self.resend_at());
         }
-        // Silence: the believed leader may be gone. Every other copy goes elsewhere, and whoever gets it
-        // says who leads; a member that is merely slow is not left at once. One that answers, but only to turn the
-        // request down, may be a busy leader, or a replica that waits for a leader for ever.
-        let silent = self.copies.is_open() || !self.heard;
+        // An unresponsive leader may be slow or dead, so it gets two attempts before the next member is
+        // tried. A member that refuses the request gets four: it may be a busy leader, or a replica that
+        // never finds one.
+        let silent = self.copies.has_outstanding() || !self.heard;
         if self.tries.is_multiple_of(if silent { 2 } else { 4 }) {
             self.turn_to(self.next_target(group));
         }
-        // The last part is short, and may be the only one that gets through.
-        let lacks_parts = self.upload.as_ref().is_some_and(|upload| upload.lacks_parts);
+        // The last fragment is short, and may be the only one that gets through.
+        let lacks_parts = self.upload.as_ref().is_some_and(|upload| upload.is_stalled);
         if (!self.heard || lacks_parts) && self.tries.is_multiple_of(2) {
             self.send_short(group);
         }
         self.send(group, now)
     }
 
-    /// Whether the request under way is a read.
     fn is_read(&self) -> bool {
         self.request & READ != 0
     }
@@ -524,8 +525,9 @@ impl<C> Session<C> {
         }
     }
 
-    /// Somebody leads now: the request under way goes there at once, instead of when its time comes. Whether it does.
-    pub fn ask_now(&mut self, group: &Group, leader: usize, now: Instant) -> bool {
+    /// Resends the current request to a new leader without waiting for the retry timer. Returns whether there
+    /// are packets to send.
+    pub fn redirect(&mut self, group: &Group, leader: usize, now: Instant) -> bool {
         if !self.busy || (!self.is_read() && now + group.retry() > self.deadline(group)) {
             return false;
         }
@@ -536,9 +538,8 @@ impl<C> Session<C> {
         true
     }
 
-    /// The group forgot the session, and no copy of the request is left that could be applied: it goes out once more, as the first
-    /// one of a session that the group takes for new.
-    fn begin_again(&mut self, group: &Group, now: Instant) -> Step {
+    /// Resends the request under a new ID after the session was evicted. No earlier copy may still be applicable.
+    fn resend_in_new_session(&mut self, group: &Group, now: Instant) -> Step {
         self.id = random_id();
         (self.writes, self.reads, self.request) = (1, 0, 1);
         if self.upload.is_none()
@@ -548,7 +549,7 @@ impl<C> Session<C> {
             let request = ClientRequest { client: self.id, request: 1, attempt: 0, command: &command };
             group.prepare_request(&request, &mut self.packet);
         }
-        self.copies = Copies::default();
+        self.copies = Attempts::default();
         self.is_forgotten = false;
         self.turn_to(self.target);
         self.send(group, now)
@@ -567,7 +568,7 @@ impl<C> Session<C> {
             self.cut(group.payload_bytes(self.short_for > 0) - self.headroom);
         }
         if let Some(upload) = self.upload.as_mut().filter(|_| self.cancelling.is_none()) {
-            upload.retry(group, self.target, self.copies.is_open(), now);
+            upload.retry(group, self.target, self.copies.has_outstanding(), now);
         }
         self.write_packets(group, now);
         self.postpone_retry(group, now);
@@ -575,18 +576,21 @@ impl<C> Session<C> {
         Step::Send
     }
 
-    /// The request under way is over.
+    /// Releases the state of the current request.
     fn end(&mut self) {
         (self.busy, self.prefix, self.cancelling) = (false, None, None);
         if self.upload.is_some() {
             // An idle session keeps only enough memory for an initial window.
-            self.burst.clear_to(2 * WINDOW_PARTS * if self.is_near() { NEAR_BYTES_MAX } else { SHORT_BYTES });
+            self.burst.clear_to(
+                2 * WINDOW_FRAGMENTS
+                    * if self.is_near() { LOCAL_PACKET_BYTES_MAX } else { MIN_MTU_PAYLOAD_BYTES },
+            );
         }
         self.target = self.left.take().unwrap_or(self.target);
         (self.upload, self.download, self.discovery, self.probe_at) = (None, None, None, None);
     }
 
-    /// Ends the session and starts another, when the fate of a request is open.
+    /// Abandons the current request and takes a new session ID. This is required when a write's outcome is unknown.
     pub fn renew(&mut self) {
         self.id = random_id();
         (self.writes, self.reads, self.request) = (0, 0, 0);

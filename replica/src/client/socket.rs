@@ -29,13 +29,13 @@ pub fn receive(socket: &UdpSocket, buffer: &mut [u8], deadline: Instant) -> io::
     ignore_transient(socket.recv(buffer))
 }
 
-/// Turns a [transient error](is_passing) into `None`.
+/// Turns a [transient error](is_transient) into `None`.
 pub fn ignore_transient<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    result.map(Some).or_else(|error| if is_passing(&error) { Ok(None) } else { Err(error) })
+    result.map(Some).or_else(|error| if is_transient(&error) { Ok(None) } else { Err(error) })
 }
 
-/// Whether an error is transient: it concerns one packet, not the socket. Examples are an ICMP error, a full buffer and a firewall rule.
-pub fn is_passing(error: &io::Error) -> bool {
+/// Returns whether an error concerns only one packet, such as an ICMP error, a full buffer or a firewall rule.
+pub fn is_transient(error: &io::Error) -> bool {
     use io::ErrorKind as Kind;
     matches!(
         error.kind(),

@@ -1,4 +1,4 @@
-//! A write that survives its caller.
+//! Idempotency tokens that stay valid across restarts of the caller.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ pub struct Ticket {
     pub(crate) number: u64,
 }
 
-/// A ticket as it was kept, which may be damaged.
+/// A deserialised ticket that has not been validated yet.
 #[derive(Deserialize)]
 struct Written {
     session: u64,
@@ -28,8 +28,8 @@ impl TryFrom<Written> for Ticket {
     type Error = &'static str;
 
     fn try_from(Written { session, number }: Written) -> Result<Self, Self::Error> {
-        let is_one = session != 0 && (1..READ).contains(&number);
-        if is_one { Ok(Self { session, number }) } else { Err("invalid session ticket") }
+        let is_valid = session != 0 && (1..READ).contains(&number);
+        if is_valid { Ok(Self { session, number }) } else { Err("invalid session ticket") }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The requests that wait until fewer are in flight, in the order in which their callers began to wait.
+//! A queue of the requests that exceed the in-flight limit, ordered by when their callers began to wait.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -6,13 +6,13 @@ use std::time::Instant;
 use super::queue::Request;
 
 #[derive(Debug, Default)]
-pub(super) struct Waiting {
+pub(super) struct WaitQueue {
     requests: VecDeque<Request>,
     /// The length at which abandoned requests are next removed.
     prune_at: usize,
 }
 
-impl Waiting {
+impl WaitQueue {
     pub fn push(&mut self, mut request: Request, now: Instant) {
         if self.requests.len() >= self.prune_at {
             self.requests.retain(|request| !request.is_abandoned());
@@ -25,8 +25,8 @@ impl Waiting {
         self.requests.insert(index, request);
     }
 
-    /// Since when the first one has waited.
-    pub fn since(&self) -> Option<Instant> {
+    /// Returns when the oldest request was queued.
+    pub fn oldest_queued_at(&self) -> Option<Instant> {
         self.requests.front()?.queued_at
     }
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use electrode::types::View;
 
 use super::queue::{Mode, Queue, SharedSequence, lock};
-use super::{Call, Reason, WriteError, verbs};
+use super::{Call, Reason, WriteError, requests};
 use crate::api::Api;
-use crate::machine::Verb;
+use crate::machine::RequestKind;
 
 /// A sequence of writes with commands `C` and responses `R`. They are applied in order and exactly once, across packet loss and leader
 /// changes. Writes from elsewhere may come between them.
@@ -57,8 +57,8 @@ impl Writer<Vec<u8>, Vec<u8>> {
             queue: self.queue,
             sequence: self.sequence,
             view: self.view,
-            encode: |command| verbs::encode::<A>(&command),
-            decode: |answer| verbs::read_answer::<A>(&answer),
+            encode: |command| requests::encode::<A>(&command),
+            decode: |response| requests::decode_response::<A>(&response),
         }
     }
 }
@@ -105,7 +105,7 @@ impl<C, R: 'static> Writer<C, R> {
         Call::new(async move {
             let command = command?;
             let queued_at = if has_backpressure { queue.wait_for_turn().await? } else { None };
-            let completion = queue.enqueue(Verb::Write, command, mode, queued_at)?;
+            let completion = queue.enqueue(RequestKind::Write, command, mode, queued_at)?;
             Ok(Call::new(
                 async move { decode(queue.response(completion).await?).map_err(WriteError::Applied) },
             ))

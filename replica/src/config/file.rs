@@ -9,17 +9,17 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::group::Group;
-use super::hosts::{self, LookUp};
+use super::hosts::{self, Resolver};
 use super::{
     Batching, ClusterConfig, ConfigError, Durability, HostNames, LOG_BYTES_MAX, LOG_SLOTS_DEFAULT,
     LOG_SLOTS_MAX, LOSS_WINDOW_MS, LogLevel, MTU_DEFAULT, MTU_MAX, OffloadChoice, PAYLOAD_BYTES_MAX_DEFAULT,
     PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT, STATE_BYTES_MIN, Timeouts, line_of,
     slot_bytes,
 };
-use crate::config::text::{has_invisible, invisible};
+use crate::config::text::{find_invisible, has_invisible};
 use electrode::abi;
 
-/// The file as it is written; spans point back to the lines.
+/// The unvalidated file. Spans provide the line numbers for errors.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Raw {
@@ -60,14 +60,14 @@ struct RawReplica {
 }
 
 impl RawReplica {
-    fn observes(&self) -> bool {
+    fn is_learner(&self) -> bool {
         self.votes.as_ref().is_some_and(|votes| !votes.get_ref())
     }
 }
 
-pub(super) fn parse(text: &str, look_up: &mut LookUp<'_>) -> Result<Group, ConfigError> {
+pub(super) fn parse(text: &str, resolver: &mut Resolver<'_>) -> Result<Group, ConfigError> {
     let raw: Raw = toml::from_str(text).map_err(|error| {
-        if let Some((line, reason)) = invisible(text) {
+        if let Some((line, reason)) = find_invisible(text) {
             return ConfigError::Line { path: None, line, reason };
         }
         let reason = error.message().replace('\n', "; ");
@@ -78,7 +78,7 @@ pub(super) fn parse(text: &str, look_up: &mut LookUp<'_>) -> Result<Group, Confi
         number(text, "state_bytes_max", &raw.state_bytes_max, &rule, |n| n >= STATE_BYTES_MIN)?;
     let rule = format!("{} to {} milliseconds", LOSS_WINDOW_MS.start(), LOSS_WINDOW_MS.end());
     let ms = number(text, "loss_window_ms", &raw.loss_window_ms, &rule, |ms| LOSS_WINDOW_MS.contains(&ms))?;
-    let config = validate(text, &raw, look_up)?;
+    let config = validate(text, &raw, resolver)?;
     Ok(Group {
         listen_addresses: listen_addresses(text, raw.replicas.get_ref(), &config.replicas)?,
         config,
@@ -100,25 +100,27 @@ fn listen_addresses(
     for replica in raw {
         let Some(written) = &replica.listen_address else { continue };
         let index = *replica.index.get_ref() as u8;
-        let refuse = |reason| {
+        let invalid_address = |reason| {
             ConfigError::at(text, written.span(), format!("replica {index}, listen_address: {reason}"))
         };
         let address: SocketAddr = written.get_ref().parse().map_err(|_| {
-            refuse("use an IP address and port, such as \"172.17.0.2:7100\" or \"0.0.0.0:7100\"".to_owned())
+            invalid_address(
+                "use an IP address and port, such as \"172.17.0.2:7100\" or \"0.0.0.0:7100\"".to_owned(),
+            )
         })?;
         if !address.ip().is_unspecified() || address.port() == 0 {
-            electrode::config::reachable(&address).map_err(refuse)?;
+            electrode::config::reachable(&address).map_err(invalid_address)?;
         }
         let advertised = advertised[usize::from(index)];
         if !advertised.ip().is_unspecified() && advertised.is_ipv4() != address.is_ipv4() {
-            return Err(refuse(format!("use the IP version of {advertised}")));
+            return Err(invalid_address(format!("use the IP version of {advertised}")));
         }
         addresses.insert(index, address);
     }
     Ok(addresses)
 }
 
-/// An error at the line of `value`.
+/// Returns an error at the line of `value`.
 fn invalid<T, V>(
     text: &str,
     value: Option<&Spanned<V>>,
@@ -141,7 +143,7 @@ fn number<T: Copy + Display>(
     }
 }
 
-fn validate(text: &str, raw: &Raw, look_up: &mut LookUp<'_>) -> Result<ClusterConfig, ConfigError> {
+fn validate(text: &str, raw: &Raw, resolver: &mut Resolver<'_>) -> Result<ClusterConfig, ConfigError> {
     if raw.key_file.as_ref().is_some_and(|key_file| key_file.get_ref().is_empty()) {
         let reason = "key_file is empty: set it to the path of a key file, or remove the line";
         return invalid(text, raw.key_file.as_ref(), reason);
@@ -154,9 +156,9 @@ fn validate(text: &str, raw: &Raw, look_up: &mut LookUp<'_>) -> Result<ClusterCo
     }
 
     let mut host_names = HostNames::default();
-    let replicas = replicas(text, &raw.replicas, &mut host_names.addresses, look_up)?;
+    let replicas = replicas(text, &raw.replicas, &mut host_names.addresses, resolver)?;
     let first_addresses = first_addresses(text, raw.replicas.get_ref(), &mut host_names.first_addresses)?;
-    let observers = observers(text, raw.replicas.get_ref())?;
+    let learners = count_learners(text, raw.replicas.get_ref())?;
 
     let power_of_two = |name, value, max: u32| {
         let is_valid = |n: u32| n.is_power_of_two() && (16..=max).contains(&n);
@@ -172,24 +174,24 @@ fn validate(text: &str, raw: &Raw, look_up: &mut LookUp<'_>) -> Result<ClusterCo
         return invalid(text, raw.quorum_window.as_ref(), reason);
     }
 
-    let (ip, room) =
+    let (ip, payload_limit) =
         if replicas[0].is_ipv6() { (6, PAYLOAD_BYTES_MAX_IPV6) } else { (4, PAYLOAD_BYTES_MAX_DEFAULT) };
     let rule = format!(
-        "{PAYLOAD_BYTES_MIN} to {room}, to hold the largest write result and fit an MTU of 1500 over \
+        "{PAYLOAD_BYTES_MIN} to {payload_limit}, to hold the largest write result and fit an MTU of 1500 over \
          IPv{ip}. For jumbo frames, set `mtu = 9000`"
     );
-    let fits = |bytes| (PAYLOAD_BYTES_MIN..=room).contains(&bytes);
+    let fits = |bytes| (PAYLOAD_BYTES_MIN..=payload_limit).contains(&bytes);
     let payload_bytes_max =
-        number(text, "payload_bytes_max", &raw.payload_bytes_max, &rule, fits)?.unwrap_or(room);
+        number(text, "payload_bytes_max", &raw.payload_bytes_max, &rule, fits)?.unwrap_or(payload_limit);
     let rule = format!("{MTU_DEFAULT} to {MTU_MAX}. Members detect a smaller path MTU automatically");
     let mtu = number(text, "mtu", &raw.mtu, &rule, |mtu| (MTU_DEFAULT..=MTU_MAX).contains(&mtu))?
         .unwrap_or(MTU_DEFAULT);
-    let log_bytes = u64::from(log_slots) * slot_bytes(room + mtu - MTU_DEFAULT);
+    let log_bytes = u64::from(log_slots) * slot_bytes(payload_limit + mtu - MTU_DEFAULT);
     if log_bytes > LOG_BYTES_MAX {
-        let (takes, most) = (log_bytes >> 20, LOG_BYTES_MAX >> 20);
+        let (log_mib, limit_mib) = (log_bytes >> 20, LOG_BYTES_MAX >> 20);
         let reason = format!(
-            "mtu = {mtu}: {log_slots} log_slots would use {takes} MiB of kernel memory, and the limit \
-             is {most} MiB. Use a smaller mtu"
+            "mtu = {mtu}: {log_slots} log_slots would use {log_mib} MiB of kernel memory, and the limit \
+             is {limit_mib} MiB. Use a smaller mtu"
         );
         return invalid(text, raw.mtu.as_ref(), reason);
     }
@@ -202,7 +204,7 @@ fn validate(text: &str, raw: &Raw, look_up: &mut LookUp<'_>) -> Result<ClusterCo
         replicas,
         first_addresses,
         host_names,
-        observers,
+        observers: learners,
         durability: raw.durability.unwrap_or_default(),
         offloads: raw.offloads,
         batching: raw.batching.unwrap_or_default(),
@@ -226,7 +228,7 @@ fn replicas(
     text: &str,
     raw: &Spanned<Vec<RawReplica>>,
     names: &mut BTreeMap<usize, String>,
-    look_up: &mut LookUp<'_>,
+    resolver: &mut Resolver<'_>,
 ) -> Result<Vec<SocketAddr>, ConfigError> {
     let list = raw.get_ref();
     let count = list.len();
@@ -234,10 +236,10 @@ fn replicas(
         let reason = format!("{count} replicas: a group has 1 to {} replicas", abi::MEMBERS_MAX);
         return Err(ConfigError::at(text, raw.span(), reason));
     }
-    let found = found(text, list, names, look_up)?;
+    let resolved = resolve_addresses(text, list, names, resolver)?;
     let mut by_index: Vec<Option<SocketAddr>> = vec![None; count];
     let mut ipv6 = None;
-    for (replica, address) in list.iter().zip(found) {
+    for (replica, address) in list.iter().zip(resolved) {
         let index = *replica.index.get_ref() as usize;
         let span = replica.index.span();
         if index >= count {
@@ -263,49 +265,51 @@ fn replicas(
     Ok(by_index.into_iter().flatten().collect())
 }
 
-/// How many have no vote: those with the highest indices, so that the others are numbered as if these were not there.
-fn observers(text: &str, list: &[RawReplica]) -> Result<usize, ConfigError> {
-    let observers = list.iter().filter(|replica| replica.observes()).count();
-    let voters = list.len() - observers;
+/// Counts the learners. They must have the highest indices, so that they do not affect the numbering of voters.
+fn count_learners(text: &str, list: &[RawReplica]) -> Result<usize, ConfigError> {
+    let learners = list.iter().filter(|replica| replica.is_learner()).count();
+    let voters = list.len() - learners;
     let is_misplaced = |replica: &&RawReplica| {
-        replica.observes() && (voters == 0 || (*replica.index.get_ref() as usize) < voters)
+        replica.is_learner() && (voters == 0 || (*replica.index.get_ref() as usize) < voters)
     };
-    let Some(replica) = list.iter().find(is_misplaced) else { return Ok(observers) };
+    let Some(replica) = list.iter().find(is_misplaced) else { return Ok(learners) };
     let reason = "votes = false: learners must have the highest indices, and at least one replica must vote";
     invalid(text, replica.votes.as_ref(), reason)
 }
 
-/// Where the replicas are, in the order of the file.
-fn found(
+/// Resolves the replicas' addresses, in the order of the file.
+fn resolve_addresses(
     text: &str,
     list: &[RawReplica],
     names: &mut BTreeMap<usize, String>,
-    look_up: &mut LookUp<'_>,
+    resolver: &mut Resolver<'_>,
 ) -> Result<Vec<SocketAddr>, ConfigError> {
-    let mut found = Vec::new();
+    let mut resolved = Vec::new();
     for RawReplica { index, address, .. } in list {
         let index = *index.get_ref() as usize;
-        let refuse = |reason| ConfigError::at(text, address.span(), format!("replica {index}: {reason}"));
-        found.push(match read(address.get_ref()).map_err(refuse)? {
-            Written::Address(address) => vec![address],
-            Written::Name(host)
+        let invalid_address =
+            |reason| ConfigError::at(text, address.span(), format!("replica {index}: {reason}"));
+        resolved.push(match parse_address(address.get_ref()).map_err(invalid_address)? {
+            AddressOrName::Address(address) => vec![address],
+            AddressOrName::Name(host)
                 if names.values().any(|other| hosts::canonical(other) == hosts::canonical(&host)) =>
             {
-                return Err(refuse(format!("{host} is listed twice")));
+                return Err(invalid_address(format!("{host} is listed twice")));
             }
-            Written::Name(host) => {
-                let addresses = hosts::find(&host, look_up).map_err(|source| ConfigError::UnknownHost {
-                    path: None,
-                    line: line_of(text, address.span().start),
-                    host: host.clone(),
-                    source,
-                })?;
+            AddressOrName::Name(host) => {
+                let addresses =
+                    hosts::resolve(&host, resolver).map_err(|source| ConfigError::UnknownHost {
+                        path: None,
+                        line: line_of(text, address.span().start),
+                        host: host.clone(),
+                        source,
+                    })?;
                 names.insert(index, host);
                 addresses
             }
         });
     }
-    let chosen = hosts::choose(&found);
+    let chosen = hosts::choose(&resolved);
     let is_local = chosen.iter().all(|address| address.ip().is_loopback() || address.ip().is_unspecified());
     for (replica, address) in list.iter().zip(&chosen) {
         let name = names.get(&(*replica.index.get_ref() as usize));
@@ -330,9 +334,9 @@ fn first_addresses(
     for replica in raw {
         let Some(first) = &replica.first_address else { continue };
         let index = *replica.index.get_ref() as usize;
-        match read(first.get_ref()) {
-            Ok(Written::Address(address)) => drop(addresses.insert(index, address)),
-            Ok(Written::Name(name)) => drop(names.insert(index, name)),
+        match parse_address(first.get_ref()) {
+            Ok(AddressOrName::Address(address)) => drop(addresses.insert(index, address)),
+            Ok(AddressOrName::Name(name)) => drop(names.insert(index, name)),
             Err(reason) => {
                 let reason = format!("replica {index}, first_address: {reason}");
                 return Err(ConfigError::at(text, first.span(), reason));
@@ -342,18 +346,17 @@ fn first_addresses(
     Ok(addresses)
 }
 
-/// What stands in the place of an address.
-enum Written {
+enum AddressOrName {
     Address(SocketAddr),
     Name(String),
 }
 
-fn read(written: &str) -> Result<Written, String> {
+fn parse_address(written: &str) -> Result<AddressOrName, String> {
     if let Ok(address) = written.parse() {
-        return electrode::config::reachable(&address).map(|()| Written::Address(address));
+        return electrode::config::reachable(&address).map(|()| AddressOrName::Address(address));
     }
-    if let Some(name) = hosts::read(written) {
-        return Ok(Written::Name(name));
+    if let Some(name) = hosts::parse_name(written) {
+        return Ok(AddressOrName::Name(name));
     }
     if written.contains('%') {
         return Err(format!(
@@ -368,7 +371,7 @@ fn read(written: &str) -> Result<Written, String> {
     ))
 }
 
-/// The keys and values of `[timeouts]`.
+/// Returns the keys and values of `[timeouts]`.
 pub(crate) fn timeout_fields(timeouts: &Timeouts) -> [(&'static str, u64); 7] {
     [
         ("resend_timeout_ms", timeouts.resend_timeout_ms),
@@ -422,21 +425,25 @@ pub(super) fn write(config: &Group) -> String {
         Batching::One => "one",
         Batching::Auto => "auto",
     };
-    let named = |name: &str, path: &Option<std::path::PathBuf>| {
+    let path_line = |name: &str, path: &Option<std::path::PathBuf>| {
         path.as_ref().map_or_else(String::new, |path| {
             format!("{name} = {}\n", toml::Value::from(path.to_string_lossy().as_ref()))
         })
     };
-    let key_file = named("key_file", &config.key_file) + &named("client_key_file", &config.client_key_file);
-    // Only where it says something: earlier releases refuse a key that they do not know.
+    let key_file =
+        path_line("key_file", &config.key_file) + &path_line("client_key_file", &config.client_key_file);
+    // Newer settings are omitted at their defaults, because earlier releases reject unknown keys.
     let read_leases = if config.read_leases { "" } else { "read_leases = false\n" };
     let kernel_reads = if config.kernel_reads { "" } else { "kernel_reads = false\n" };
     let follower_reads = if config.follower_reads { "follower_reads = true\n" } else { "" };
     let threads = if config.leader_threads > 1 { "leader_threads = 2\n" } else { "" };
     let mtu = if config.mtu == MTU_DEFAULT { String::new() } else { format!("mtu = {}\n", config.mtu) };
     let protected = if config.protected { "protected = true\n" } else { "" };
-    let log_level =
-        if config.log_level == LogLevel::Info { String::new() } else { config.log_level.line() + "\n" };
+    let log_level = if config.log_level == LogLevel::Info {
+        String::new()
+    } else {
+        config.log_level.to_toml_line() + "\n"
+    };
     let durability = match config.durability_warning() {
         Some(_) => "# No durability is chosen, so it is memory.".into(),
         None => format!("durability = \"{}\"", config.durability),
@@ -468,7 +475,6 @@ pub(super) fn write(config: &Group) -> String {
         config.group, config.log_slots, config.payload_bytes_max, config.quorum_window,
     );
     for (index, address) in config.replicas.iter().enumerate() {
-        // Writing to a String does not fail.
         let HostNames { addresses, first_addresses } = &config.host_names;
         let address = addresses.get(&index).cloned().unwrap_or_else(|| address.to_string());
         let _ = write!(text, "\n[[replicas]]\nindex = {index}\naddress = \"{address}\"\n");

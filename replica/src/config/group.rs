@@ -1,4 +1,4 @@
-//! The group, as whoever starts a member or a client names it.
+//! [`Group`], the configuration from which nodes and clients are started.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use electrode::abi::MEMBERS_MAX;
 
-use super::hosts::{self, LookUp};
+use super::hosts::{self, Resolver};
 use super::{ClusterConfig, ConfigError, Durability, file, read, text};
 
 /// The configuration that a group's members and clients share. It dereferences to [`ClusterConfig`].
@@ -30,11 +30,11 @@ use super::{ClusterConfig, ConfigError, Durability, file, read, text};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
     pub(super) config: ClusterConfig,
-    /// Of the member that is started with it.
+    /// Applies only to the member that is started with this configuration.
     pub(crate) state_bytes_max: Option<u64>,
     pub(crate) loss_window: Option<Duration>,
     pub(crate) auto_bootstrap: bool,
-    /// The member takes a census whenever its directory is empty.
+    /// Whether a member with an empty directory asks its peers if the group has run before (D16).
     pub(crate) joins: bool,
     pub(crate) listen_addresses: BTreeMap<u8, SocketAddr>,
     /// Durability `memory` was asked for, and is not just the default.
@@ -46,7 +46,7 @@ pub struct Group {
 #[derive(Clone, Debug, Default, Eq)]
 pub(super) struct KeyPaths(Vec<(PathBuf, PathBuf)>);
 
-/// How a path was written is no setting.
+/// Always equal, because the spelling of a path is not a setting.
 impl PartialEq for KeyPaths {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -75,7 +75,7 @@ impl Group {
     ///
     /// Fails if the file is unreadable or invalid.
     pub fn load_partial(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
-        Self::load_with(path.as_ref(), &mut hosts::or_nobody)
+        Self::load_with(path.as_ref(), &mut hosts::system_or_unspecified)
     }
 
     /// Returns the text of a `cluster.toml` with every setting, for the directory from which the group was loaded.
@@ -134,8 +134,8 @@ impl Group {
         self.listen_addresses.insert(member, address);
     }
 
-    pub(crate) fn load_with(path: &Path, look_up: &mut LookUp<'_>) -> Result<Self, ConfigError> {
-        Self::parse_file(path, &Self::read(path)?, look_up)
+    pub(crate) fn load_with(path: &Path, resolver: &mut Resolver<'_>) -> Result<Self, ConfigError> {
+        Self::parse_file(path, &Self::read(path)?, resolver)
     }
 
     pub(crate) fn read(path: &Path) -> Result<Vec<u8>, ConfigError> {
@@ -145,11 +145,11 @@ impl Group {
     pub(crate) fn parse_file(
         path: &Path,
         bytes: &[u8],
-        look_up: &mut LookUp<'_>,
+        resolver: &mut Resolver<'_>,
     ) -> Result<Self, ConfigError> {
         let mut group = text::decode(bytes)
             .map_err(|(line, reason)| ConfigError::Line { path: None, line, reason })
-            .and_then(|text| file::parse(text, look_up))
+            .and_then(|text| file::parse(text, resolver))
             .map_err(|error| error.in_file(path))?;
         for file in [&mut group.config.key_file, &mut group.config.client_key_file].into_iter().flatten() {
             let resolved = path.parent().unwrap_or(path).join(&file);
@@ -170,9 +170,9 @@ impl Group {
             let reason = format!("{members} members; a group has 1 to {MEMBERS_MAX}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
-        let mut refused = None;
+        let mut last_error = None;
         for _ in 0..256 {
-            // 22 bits of a process id, 8 of a count: 16 in the address and 14 in the port, below those that the system gives away.
+            // 22 bits of the PID and 8 of a counter. 16 go into the address, and 14 into a port below the ephemeral range.
             let number = std::process::id() << 8 | GROUPS.fetch_add(1, Ordering::Relaxed) & 0xff;
             let [_, _, x, y] = (number & 0xffff).to_be_bytes();
             let port = 16_384 + (number >> 16 & 0x3fff) as u16;
@@ -181,13 +181,13 @@ impl Group {
             } else {
                 (1..=members).map(|i| ([127, x, y, i], port).into()).collect()
             };
-            // A long-lived process may count round, and somebody may listen on every address.
+            // The counter can wrap, and another process may be bound to the wildcard address.
             match members.iter().try_for_each(|addr| UdpSocket::bind(addr).map(drop)) {
                 Ok(()) => return Ok(Self::new(number, members)),
-                Err(error) => refused = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
-        Err(refused.expect("tried and refused"))
+        Err(last_error.expect("every attempt failed"))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Host names in the place of addresses. The group knows such a member by its name as it is written, so its address may change.
+//! Host name resolution. A member that is configured by name is identified by that name, so its address may change.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,19 +6,19 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 
 use super::ClusterConfig;
 
-/// Members that are named in the place of an address, by index: `db1.example:7100`.
+/// The members that are configured by host name, such as `db1.example:7100`, by index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostNames {
-    /// Where they are.
+    /// Their current names.
     pub addresses: BTreeMap<usize, String>,
-    /// Where they were when the group began.
+    /// Their names when the group was created.
     pub first_addresses: BTreeMap<usize, String>,
 }
 
-/// Finds the addresses of a host.
-pub(crate) type LookUp<'a> = dyn FnMut(&str) -> io::Result<Vec<IpAddr>> + 'a;
+/// Resolves a host name.
+pub(crate) type Resolver<'a> = dyn FnMut(&str) -> io::Result<Vec<IpAddr>> + 'a;
 
-/// As the system does it. That may take seconds.
+/// Uses the system's resolver, which can block for seconds.
 pub(crate) fn system(host: &str) -> io::Result<Vec<IpAddr>> {
     // glibc does not match an absolute name in /etc/hosts. Dropping the dot instead would apply the search domains.
     if let Some(name) = host.strip_suffix('.') {
@@ -39,20 +39,20 @@ fn in_hosts_file(text: &str, host: &str) -> Vec<IpAddr> {
     text.lines().filter_map(address).collect()
 }
 
-/// Looks for nothing: the host has no address.
-pub(crate) fn nobody(_: &str) -> io::Result<Vec<IpAddr>> {
+/// Resolves every host to the unspecified address.
+pub(crate) fn unspecified(_: &str) -> io::Result<Vec<IpAddr>> {
     Ok(vec![Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()])
 }
 
-/// As the system does it, for those who can do without a host that is not known.
-pub(super) fn or_nobody(host: &str) -> io::Result<Vec<IpAddr>> {
-    system(host).or_else(|_| nobody(host))
+/// Like [`system`], but an unknown host gets the unspecified address.
+pub(super) fn system_or_unspecified(host: &str) -> io::Result<Vec<IpAddr>> {
+    system(host).or_else(|_| unspecified(host))
 }
 
-/// Host and port, if this is how one writes them: in lower case, for names mean the same in any.
-pub(super) fn read(written: &str) -> Option<String> {
-    let written = written.to_ascii_lowercase();
-    let (host, port) = written.rsplit_once(':')?;
+/// Validates `host:port` and returns it in lower case, because host names are case-insensitive.
+pub(super) fn parse_name(name: &str) -> Option<String> {
+    let name = name.to_ascii_lowercase();
+    let (host, port) = name.rsplit_once(':')?;
     let host = host.strip_suffix('.').unwrap_or(host);
     let is_label = |label: &str| {
         let chars = label.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-' || c == b'_');
@@ -60,12 +60,12 @@ pub(super) fn read(written: &str) -> Option<String> {
     };
     let last = host.rsplit('.').next()?;
     let is_host = host.len() <= 253 && host.split('.').all(is_label);
-    // Otherwise it is an address with a mistake.
+    // A numeric last label means a mistyped IP address.
     let is_named = !last.bytes().all(|c| c.is_ascii_digit());
-    (is_host && is_named && port.parse::<u16>().is_ok_and(|port| port != 0)).then_some(written)
+    (is_host && is_named && port.parse::<u16>().is_ok_and(|port| port != 0)).then_some(name)
 }
 
-/// Splits the result of [`read`] into host and port.
+/// Splits the result of [`parse_name`] into host and port.
 pub(crate) fn split(name: &str) -> (&str, u16) {
     let (host, port) = name.rsplit_once(':').unwrap_or_default();
     (host, port.parse().unwrap_or_default())
@@ -76,17 +76,17 @@ pub(super) fn canonical(name: &str) -> String {
     name.replace(".:", ":")
 }
 
-/// The addresses of what [`read`] gave.
-pub(super) fn find(name: &str, look_up: &mut LookUp<'_>) -> io::Result<Vec<SocketAddr>> {
+/// Resolves a result of [`parse_name`].
+pub(super) fn resolve(name: &str, resolver: &mut Resolver<'_>) -> io::Result<Vec<SocketAddr>> {
     let (host, port) = split(name);
-    let found = look_up(host)?;
+    let found = resolver(host)?;
     if found.is_empty() {
         return Err(io::Error::new(io::ErrorKind::NotFound, "it has no address"));
     }
     Ok(found.into_iter().map(|ip| (ip, port).into()).collect())
 }
 
-/// One address of each member: all of one family, and the same on every host that finds the same ones.
+/// Picks one address per member, all of one family. The choice does not depend on the resolver's order.
 pub(super) fn choose(found: &[Vec<SocketAddr>]) -> Vec<SocketAddr> {
     let is_ipv6 = !found.iter().all(|addresses| addresses.iter().any(SocketAddr::is_ipv4));
     let order = |address: &&SocketAddr| (address.is_ipv6() != is_ipv6, address.ip().is_loopback(), **address);
@@ -94,7 +94,7 @@ pub(super) fn choose(found: &[Vec<SocketAddr>]) -> Vec<SocketAddr> {
 }
 
 impl ClusterConfig {
-    /// How the group knows a replica: by its first address, or the name that stood there.
+    /// Returns the original address or host name of a replica, which identifies it in the group.
     ///
     /// # Panics
     /// If there is no such replica.
@@ -107,11 +107,11 @@ impl ClusterConfig {
             .unwrap_or_else(|| self.replicas[replica].to_string())
     }
 
-    /// Where a replica is, for people.
+    /// Formats a replica's host name and address for display.
     ///
     /// # Panics
     /// If there is no such replica.
-    pub fn place(&self, replica: usize) -> String {
+    pub fn display_address(&self, replica: usize) -> String {
         let address = self.replicas[replica];
         match self.host_names.addresses.get(&replica) {
             Some(name) if address.ip().is_unspecified() => format!("{name} (unresolved)"),
@@ -120,10 +120,10 @@ impl ClusterConfig {
         }
     }
 
-    /// The same group, of which a replica is at this address now. One behind the last is a newcomer.
+    /// Changes a replica's address but not its identity. An index equal to the number of replicas adds a learner.
     ///
     /// # Panics
-    /// If the index is beyond that.
+    /// If the index exceeds the number of replicas.
     pub fn set_address(&mut self, replica: usize, address: SocketAddr) {
         if replica == self.replicas.len() {
             self.replicas.push(address);
@@ -136,13 +136,15 @@ impl ClusterConfig {
         }
     }
 
-    /// The replicas' addresses as the names are known now.
-    pub(crate) fn locate(&self, look_up: &mut LookUp<'_>) -> io::Result<Vec<SocketAddr>> {
-        let mut find = |(index, address): (usize, &SocketAddr)| match self.host_names.addresses.get(&index) {
-            Some(name) => find(name, look_up),
-            None => Ok(vec![*address]),
-        };
-        let found: Vec<_> = self.replicas.iter().enumerate().map(&mut find).collect::<io::Result<_>>()?;
+    /// Resolves the replicas' addresses again.
+    pub(crate) fn resolve_all(&self, resolver: &mut Resolver<'_>) -> io::Result<Vec<SocketAddr>> {
+        let mut resolve_member =
+            |(index, address): (usize, &SocketAddr)| match self.host_names.addresses.get(&index) {
+                Some(name) => resolve(name, resolver),
+                None => Ok(vec![*address]),
+            };
+        let found: Vec<_> =
+            self.replicas.iter().enumerate().map(&mut resolve_member).collect::<io::Result<_>>()?;
         Ok(choose(&found))
     }
 }
@@ -152,10 +154,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_told_from_addresses_with_a_mistake() {
-        assert_eq!(read("DB1.Example:7100").as_deref(), Some("db1.example:7100"));
+    fn parse_name_rejects_malformed_addresses() {
+        assert_eq!(parse_name("DB1.Example:7100").as_deref(), Some("db1.example:7100"));
         for good in ["localhost:1", "a_b-c.d:65535", "10.example:1", "db0.test.:7100"] {
-            assert!(read(good).is_some(), "{good}");
+            assert!(parse_name(good).is_some(), "{good}");
         }
         for wrong in [
             "db1",
@@ -172,12 +174,12 @@ mod tests {
             "a b:1",
             "a:b:1",
         ] {
-            assert_eq!(read(wrong), None, "{wrong}");
+            assert_eq!(parse_name(wrong), None, "{wrong}");
         }
     }
 
     #[test]
-    fn an_absolute_name_is_the_same_member() {
+    fn trailing_dot_does_not_change_identity() {
         let hash = |host| {
             let text = format!("group = 1\nreplicas = [{{ index = 0, address = '{host}:7100' }}]");
             ClusterConfig::parse(&text).unwrap().config_hash()
@@ -188,12 +190,12 @@ mod tests {
     }
 
     #[test]
-    fn all_are_of_one_family_and_loopback_comes_last() {
+    fn choose_uses_one_family_and_avoids_loopback() {
         let addresses = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect::<Vec<_>>();
         let both = addresses(&["[fd00::1]:1", "127.0.1.1:1", "10.0.0.9:1", "10.0.0.2:1"]);
-        let one = addresses(&["10.0.0.3:1"]);
-        assert_eq!(choose(&[both.clone(), one]), addresses(&["10.0.0.2:1", "10.0.0.3:1"]));
-        let other = addresses(&["[fd00::3]:1"]);
-        assert_eq!(choose(&[both, other]), addresses(&["[fd00::1]:1", "[fd00::3]:1"]));
+        let v4_only = addresses(&["10.0.0.3:1"]);
+        assert_eq!(choose(&[both.clone(), v4_only]), addresses(&["10.0.0.2:1", "10.0.0.3:1"]));
+        let v6_only = addresses(&["[fd00::3]:1"]);
+        assert_eq!(choose(&[both, v6_only]), addresses(&["[fd00::1]:1", "[fd00::3]:1"]));
     }
 }

@@ -1,4 +1,4 @@
-//! The key file of a group with authentication: the keys that a member holds, and which of them it sends with.
+//! The key file, which lists the keys that a member accepts and the one that it sends with.
 //!
 //! ```toml
 //! send = 2
@@ -13,9 +13,9 @@
 //! encrypt = true # optional
 //! ```
 //!
-//! One key, or two while they are being changed ([`electrode::auth`] says in which order). All members hold the
-//! same secrets under the same ids. What is in the file opens the group to whoever reads it, so it is refused
-//! where others may, and no error, log line or `Debug` output repeats a secret.
+//! The file has one key, or two during a rotation (see [`electrode::auth`]). All members hold the same
+//! secrets under the same IDs. A reader of the file can impersonate a member, so it is rejected if other
+//! users can access it. No error, log line or `Debug` output contains a secret.
 
 pub mod edit;
 mod parse;
@@ -34,12 +34,12 @@ use zeroize::Zeroizing;
 
 use super::text;
 
-/// Longer files are not read: two keys take a few hundred bytes.
+/// Size limit of the file. Two keys take a few hundred bytes.
 const FILE_BYTES_MAX: u64 = 16 * 1024;
 /// The permissions that are refused. The group may read, because that is how Kubernetes and systemd provide secrets.
-const OTHERS: u32 = 0o037;
+const FORBIDDEN_MODE_BITS: u32 = 0o037;
 
-/// A secret that is wiped from memory when it goes.
+/// A secret that is zeroed on drop.
 type Secret = Zeroizing<[u8; SECRET_BYTES]>;
 
 /// A key file's contents, validated.
@@ -50,12 +50,12 @@ pub struct KeyFile {
     keys: Vec<Key>,
 }
 
-/// Which keys are in use, by their ids: all that may be said of them.
+/// The IDs of the keys in use, which are safe to log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyIds {
-    /// The one that this replica sends with.
+    /// The key that this replica sends with.
     pub sends: u32,
-    /// Those that it accepts, the lower first.
+    /// The keys that it accepts, in ascending order.
     pub accepts: Vec<u32>,
 }
 
@@ -69,7 +69,7 @@ impl fmt::Display for KeyIds {
 /// Why a key file was refused, or could not be changed. Never holds a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error(
         "cannot read the key file {}: {source}; the user that the replica runs as must be able to read it",
         path.display()
@@ -77,26 +77,26 @@ pub enum KeyFileError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The cause.
         source: io::Error,
     },
-    /// It cannot be written.
+    /// The file cannot be written.
     #[error("cannot write the key file {}: {source}", path.display())]
     Write {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The cause.
         source: io::Error,
     },
-    /// A pipe, a directory, or far too long.
+    /// The path is not a regular file, or the file is too large.
     #[error("the key file {} is {what}", path.display())]
     NotAFile {
         /// The file.
         path: PathBuf,
-        /// What it is.
+        /// A description of the problem.
         what: &'static str,
     },
-    /// Others may read or write it.
+    /// Other users can read or write the file.
     #[error(
         "the key file {} is accessible to other users (mode {mode:04o}), who could impersonate members; \
          run chmod 600 {}, and rotate the key if it may have been read",
@@ -108,17 +108,17 @@ pub enum KeyFileError {
         /// Its permissions.
         mode: u32,
     },
-    /// A line of it is wrong.
+    /// A line is invalid.
     #[error("{}: line {line}: {reason}", path.display())]
     Line {
         /// The file.
         path: PathBuf,
-        /// Line, from 1.
+        /// The line number, starting at 1.
         line: usize,
         /// What is wrong with it.
         reason: String,
     },
-    /// What was asked for does not go with what is in it.
+    /// The requested operation conflicts with the file's contents.
     #[error("{}: {reason}", path.display())]
     Step {
         /// The file.
@@ -126,7 +126,7 @@ pub enum KeyFileError {
         /// Why, and what to do instead.
         reason: String,
     },
-    /// The kernel gave no random bytes.
+    /// The kernel's random source failed.
     #[error("cannot get random bytes from the kernel: {0}")]
     Random(#[from] getrandom::Error),
 }
@@ -155,23 +155,23 @@ impl KeyFile {
         }
     }
 
-    /// The keys for an endpoint.
+    /// Returns the keys for an endpoint.
     pub fn keys(&self) -> Keys {
         let (sends, others): (Vec<_>, Vec<_>) = self.keys.iter().partition(|key| key.id() == self.send);
         let keys = Keys::new(sends[0].clone());
         match others[..] {
-            [other] => keys.with(other.clone()).expect("keys of one parity were refused"),
+            [other] => keys.with(other.clone()).expect("parsing rejects IDs of equal parity"),
             _ => keys,
         }
     }
 
-    /// What the clients of the group get: keys of the same numbers, by which nobody can speak for a member.
+    /// Derives the clients' keys. They have the same IDs, but cannot be used to impersonate a member.
     #[must_use]
     pub fn for_clients(&self) -> Self {
         Self { send: self.send, keys: self.keys.iter().map(Key::for_clients).collect() }
     }
 
-    /// Their ids.
+    /// Returns the key IDs.
     pub fn ids(&self) -> KeyIds {
         let mut accepts: Vec<u32> = self.keys.iter().map(Key::id).collect();
         accepts.sort_unstable();
@@ -192,7 +192,7 @@ impl fmt::Display for KeyFile {
 }
 
 fn new_key(id: u32, secret: &Secret, encrypts: bool) -> Key {
-    let key = Key::new(id, **secret).expect("zeros were refused");
+    let key = Key::new(id, **secret).expect("the secret is not all zeros");
     if encrypts { key.with_encryption() } else { key }
 }
 
@@ -202,8 +202,7 @@ impl fmt::Debug for KeyFile {
     }
 }
 
-/// All of a file that is as long as it says, and of no more. Room for it is made once: bytes that grow leave copies
-/// behind, which nobody wipes.
+/// Reads a file into a buffer that is allocated once, because a reallocation would leave a copy that is not zeroed.
 fn read(mut file: File) -> io::Result<Zeroizing<Vec<u8>>> {
     let length = file.metadata()?.len().min(FILE_BYTES_MAX) as usize;
     let mut bytes = Zeroizing::new(vec![0; length]);
@@ -217,21 +216,21 @@ fn read(mut file: File) -> io::Result<Zeroizing<Vec<u8>>> {
 /// Opens a file that only its owner and group may read.
 fn open(path: &Path) -> Result<(File, std::fs::Metadata), KeyFileError> {
     let failed = |source| KeyFileError::Read { path: path.to_owned(), source };
-    // Does not wait at a pipe: a replica that reads its file again must not stop for that.
+    // Opening a FIFO must not block a replica that reloads its keys.
     let file = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path).map_err(failed)?;
-    // Of what was opened, not of what the name may mean by now.
-    let about = file.metadata().map_err(failed)?;
+    // Checks the open file, because the path may have been replaced since.
+    let metadata = file.metadata().map_err(failed)?;
     let what = match () {
-        () if !about.is_file() => Some("not a regular file"),
-        () if about.len() > FILE_BYTES_MAX => Some("too large"),
+        () if !metadata.is_file() => Some("not a regular file"),
+        () if metadata.len() > FILE_BYTES_MAX => Some("too large"),
         () => None,
     };
     if let Some(what) = what {
         return Err(KeyFileError::NotAFile { path: path.to_owned(), what });
     }
-    let mode = about.mode() & 0o7777;
-    if mode & OTHERS != 0 {
+    let mode = metadata.mode() & 0o7777;
+    if mode & FORBIDDEN_MODE_BITS != 0 {
         return Err(KeyFileError::Exposed { path: path.to_owned(), mode });
     }
-    Ok((file, about))
+    Ok((file, metadata))
 }

@@ -1,7 +1,9 @@
+//! Tests of `cluster.toml` parsing, validation and hashing.
+
 use super::*;
 use proptest::prelude::*;
 
-const GOOD: &str = r#"
+const VALID: &str = r#"
 group = 7
 durability = "memory"
 
@@ -18,12 +20,12 @@ index = 2
 address = "10.0.0.3:7100"
 "#;
 
-fn three() -> ClusterConfig {
-    ClusterConfig::parse(GOOD).expect("a good file")
+fn three_replicas() -> ClusterConfig {
+    ClusterConfig::parse(VALID).expect("a good file")
 }
 
-/// Line and reason with which `text` is refused.
-fn refusal(text: &str) -> (usize, String) {
+/// Returns the line and reason with which `text` is rejected.
+fn parse_error(text: &str) -> (usize, String) {
     match ClusterConfig::parse(text) {
         Err(ConfigError::Line { line, reason, .. }) => (line, reason),
         other => panic!("expected a refused line, got {other:?}"),
@@ -31,15 +33,15 @@ fn refusal(text: &str) -> (usize, String) {
 }
 
 #[track_caller]
-fn refused(text: &str, line: usize, words: &str) {
-    let (at, reason) = refusal(text);
-    assert!(reason.contains(words), "reason is '{reason}', expected '{words}' in it");
+fn assert_rejected(text: &str, line: usize, expected: &str) {
+    let (at, reason) = parse_error(text);
+    assert!(reason.contains(expected), "reason is '{reason}', expected '{expected}' in it");
     assert_eq!(at, line, "{reason}");
 }
 
 #[test]
 fn replicas_are_ordered_by_index_and_defaults_fill_the_rest() {
-    let config = three();
+    let config = three_replicas();
     assert_eq!(config.group, 7);
     assert_eq!(config.replicas[0], "10.0.0.1:7100".parse().unwrap());
     assert_eq!(config.replicas[2], "10.0.0.3:7100".parse().unwrap());
@@ -47,80 +49,84 @@ fn replicas_are_ordered_by_index_and_defaults_fill_the_rest() {
 }
 
 #[test]
-fn unknown_keys_are_refused_wherever_they_stand() {
-    refused(&GOOD.replace("group = 7", "group = 7\ngroop = 8"), 3, "unknown field `groop`");
-    refused(&GOOD.replace("index = 2", "index = 2\nweight = 1"), 15, "unknown field `weight`");
-    refused(&format!("{GOOD}\n[timeouts]\nresend_timeout = 3\n"), 18, "unknown field `resend_timeout`");
-    refused(&format!("{GOOD}\n[offloads]\nfastack = true\n"), 18, "unknown field `fastack`");
+fn unknown_keys_are_rejected() {
+    assert_rejected(&VALID.replace("group = 7", "group = 7\ngroop = 8"), 3, "unknown field `groop`");
+    assert_rejected(&VALID.replace("index = 2", "index = 2\nweight = 1"), 15, "unknown field `weight`");
+    assert_rejected(
+        &format!("{VALID}\n[timeouts]\nresend_timeout = 3\n"),
+        18,
+        "unknown field `resend_timeout`",
+    );
+    assert_rejected(&format!("{VALID}\n[offloads]\nfastack = true\n"), 18, "unknown field `fastack`");
 }
 
 #[test]
 fn wrong_types_and_syntax_name_their_line() {
-    refused(&GOOD.replace("group = 7", "group = \"seven\""), 2, "expected u32");
-    refused(&GOOD.replace("group = 7", "group = -1"), 2, "expected u32");
-    refused(&GOOD.replace("group = 7", "group = "), 2, "");
-    refused(&GOOD.replace("\"memory\"", "\"tape\""), 3, "unknown variant `tape`");
-    refused("group = 1\n", 1, "missing field `replicas`");
+    assert_rejected(&VALID.replace("group = 7", "group = \"seven\""), 2, "expected u32");
+    assert_rejected(&VALID.replace("group = 7", "group = -1"), 2, "expected u32");
+    assert_rejected(&VALID.replace("group = 7", "group = "), 2, "");
+    assert_rejected(&VALID.replace("\"memory\"", "\"tape\""), 3, "unknown variant `tape`");
+    assert_rejected("group = 1\n", 1, "missing field `replicas`");
 }
 
-/// What editors make of a file. Key files are read alike.
+/// Key files share this decoding.
 #[test]
-fn a_file_from_any_editor_is_taken_or_told_apart() {
+fn encoding_problems_are_diagnosed() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("cluster.toml");
     let load = |bytes: &[u8]| {
         std::fs::write(&path, bytes).unwrap();
         ClusterConfig::load(&path).map_err(|error| error.to_string())
     };
-    assert_eq!(load(format!("\u{feff}{GOOD}").as_bytes()), Ok(three()));
-    let utf16: Vec<u8> = format!("\u{feff}{GOOD}").encode_utf16().flat_map(u16::to_le_bytes).collect();
-    let refusals = [
+    assert_eq!(load(format!("\u{feff}{VALID}").as_bytes()), Ok(three_replicas()));
+    let utf16: Vec<u8> = format!("\u{feff}{VALID}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let cases = [
         (utf16, "line 1: the file is UTF-16"),
-        (GOOD.replace("group = 7", "group =\u{a0}7").into_bytes(), "line 2: a non-breaking space"),
-        ([GOOD.as_bytes(), b"# \xe4"].concat(), "line 16: invalid UTF-8"),
+        (VALID.replace("group = 7", "group =\u{a0}7").into_bytes(), "line 2: a non-breaking space"),
+        ([VALID.as_bytes(), b"# \xe4"].concat(), "line 16: invalid UTF-8"),
         (vec![b'#'; (1 << 20) + 1], "exceeds the 1 MiB limit"),
     ];
-    for (bytes, words) in refusals {
+    for (bytes, expected) in cases {
         let error = load(&bytes).unwrap_err();
-        assert!(error.contains(words), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
-    // Its size alone is enough: it holds more than there is memory.
+    // A file larger than memory is rejected by its size, without being read.
     std::fs::File::create(&path).unwrap().set_len(1 << 42).unwrap();
     assert!(ClusterConfig::load(&path).unwrap_err().to_string().contains("exceeds the 1 MiB limit"));
 }
 
 #[test]
-fn every_durability_has_a_name() {
+fn durability_modes_parse() {
     for (name, mode) in
         [("memory", Durability::Memory), ("process", Durability::Process), ("disk", Durability::Disk)]
     {
-        let text = GOOD.replace("\"memory\"", &format!("\"{name}\""));
+        let text = VALID.replace("\"memory\"", &format!("\"{name}\""));
         assert_eq!(ClusterConfig::parse(&text).unwrap().durability, mode);
     }
 }
 
 #[test]
-fn clients_have_a_key_only_where_members_have() {
-    let with = |more: &str| GOOD.replace("group = 7", &format!("group = 7\n{more}"));
+fn client_key_requires_member_key() {
+    let with = |more: &str| VALID.replace("group = 7", &format!("group = 7\n{more}"));
     let both = with("key_file = \"k\"\nclient_key_file = \"c\"");
     let config = ClusterConfig::parse(&both).unwrap();
     assert_eq!(config.client_key_file, Some("c".into()));
     assert_eq!(ClusterConfig::parse(&config.to_toml()).unwrap(), config);
-    refused(&with("client_key_file = \"c\""), 3, "set both");
-    refused(&both.replace("\"c\"", "\"\""), 4, "set both");
+    assert_rejected(&with("client_key_file = \"c\""), 3, "set both");
+    assert_rejected(&both.replace("\"c\"", "\"\""), 4, "set both");
 }
 
 #[test]
-fn what_nobody_sees_in_an_address_is_named() {
-    let address = GOOD.find("address = \"").unwrap() + 11;
-    let line = 1 + GOOD[..address].matches('\n').count();
-    let text = format!("{}\u{a0}{}", &GOOD[..address], &GOOD[address..]);
-    refused(&text, line, "contains an invisible character");
+fn invisible_character_in_address_is_reported() {
+    let address = VALID.find("address = \"").unwrap() + 11;
+    let line = 1 + VALID[..address].matches('\n').count();
+    let text = format!("{}\u{a0}{}", &VALID[..address], &VALID[address..]);
+    assert_rejected(&text, line, "contains an invisible character");
 }
 
 #[test]
-fn what_is_written_is_read() {
-    let mut config = ClusterConfig::parse(GOOD).unwrap();
+fn optional_settings_round_trip() {
+    let mut config = ClusterConfig::parse(VALID).unwrap();
     assert!(!config.protected);
     (config.protected, config.read_leases, config.kernel_reads) = (true, false, false);
     (config.follower_reads, config.leader_threads) = (true, 2);
@@ -129,9 +135,9 @@ fn what_is_written_is_read() {
 }
 
 #[test]
-fn a_key_file_is_named_from_where_the_configuration_is() {
-    let with = |name: &str| GOOD.replace("group = 7", &format!("group = 7\nkey_file = \"{name}\""));
-    refused(&with(""), 3, "key_file is empty");
+fn key_file_is_relative_to_config() {
+    let with = |name: &str| VALID.replace("group = 7", &format!("group = 7\nkey_file = \"{name}\""));
+    assert_rejected(&with(""), 3, "key_file is empty");
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("cluster.toml");
     for (name, found) in [("k.toml", dir.path().join("k.toml")), ("/etc/k", "/etc/k".into())] {
@@ -141,32 +147,32 @@ fn a_key_file_is_named_from_where_the_configuration_is() {
 }
 
 #[test]
-fn what_a_member_can_hold_is_its_own() {
-    let with = |bytes: &str| GOOD.replace("group = 7", &format!("group = 7\nstate_bytes_max = {bytes}"));
-    refused(&with("4194303"), 3, "must be at least 4194304");
-    refused(&with("-1"), 3, "expected u64");
+fn state_bytes_max_is_per_member() {
+    let with = |bytes: &str| VALID.replace("group = 7", &format!("group = 7\nstate_bytes_max = {bytes}"));
+    assert_rejected(&with("4194303"), 3, "must be at least 4194304");
+    assert_rejected(&with("-1"), 3, "expected u64");
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("cluster.toml");
-    for (text, expected) in [(GOOD.to_owned(), None), (with("4_194_304"), Some(4 << 20))] {
+    for (text, expected) in [(VALID.to_owned(), None), (with("4_194_304"), Some(4 << 20))] {
         std::fs::write(&path, text).unwrap();
         let member = group::Group::load(&path).unwrap();
         let config = member.config;
-        assert_eq!((config, member.state_bytes_max), (three(), expected));
+        assert_eq!((config, member.state_bytes_max), (three_replicas(), expected));
     }
 }
 
 #[test]
 fn the_loss_window_is_validated() {
-    let with = |ms: u64| GOOD.replace("group = 7", &format!("group = 7\nloss_window_ms = {ms}"));
-    refused(&with(9), 3, "must be 10 to 600000");
-    let member = file::parse(&with(200), &mut hosts::nobody).unwrap();
+    let with = |ms: u64| VALID.replace("group = 7", &format!("group = 7\nloss_window_ms = {ms}"));
+    assert_rejected(&with(9), 3, "must be 10 to 600000");
+    let member = file::parse(&with(200), &mut hosts::unspecified).unwrap();
     assert_eq!(member.loss_window, Some(Duration::from_millis(200)));
 }
 
-/// Members of a group that got its keys by half do not hear each other; what they stored is theirs all the same.
+/// Members with and without keys must reject each other's packets, but keep their data directories.
 #[test]
-fn that_there_is_a_key_is_in_the_hash_on_the_wire_alone() {
-    let (without, mut with) = (three(), three());
+fn key_file_affects_only_wire_hash() {
+    let (without, mut with) = (three_replicas(), three_replicas());
     with.key_file = Some("k".into());
     let mut other = with.clone();
     other.key_file = Some("another".into());
@@ -176,108 +182,108 @@ fn that_there_is_a_key_is_in_the_hash_on_the_wire_alone() {
 }
 
 #[test]
-fn indices_must_be_all_of_zero_to_n_once() {
-    refused(&GOOD.replace("index = 2", "index = 1"), 14, "replica index 1 is listed twice");
-    refused(&GOOD.replace("index = 2", "index = 3"), 14, "indices 0 to 2");
+fn indices_must_be_unique_and_contiguous() {
+    assert_rejected(&VALID.replace("index = 2", "index = 1"), 14, "replica index 1 is listed twice");
+    assert_rejected(&VALID.replace("index = 2", "index = 3"), 14, "indices 0 to 2");
 }
 
 #[test]
 fn addresses_must_be_distinct_numeric_and_of_one_family() {
     let third = "10.0.0.3:7100";
-    refused(&GOOD.replace(third, "10.0.0.1:7100"), 15, "10.0.0.1:7100 is listed twice");
-    refused(&GOOD.replace(third, "[fd00::3]:7100"), 15, "all IPv4 addresses or all IPv6 addresses");
-    refused(&GOOD.replace(third, "10.0.0.300:7100"), 15, "not an address and port");
-    refused(&GOOD.replace(third, "[fe80::1%eth0]:7100"), 15, "interface by its index");
-    refused(&GOOD.replace(third, "10.0.0.3"), 15, "not an address and port");
-    refused(&GOOD.replace(third, "10.0.0.3:0"), 15, "use a non-zero port");
+    assert_rejected(&VALID.replace(third, "10.0.0.1:7100"), 15, "10.0.0.1:7100 is listed twice");
+    assert_rejected(&VALID.replace(third, "[fd00::3]:7100"), 15, "all IPv4 addresses or all IPv6 addresses");
+    assert_rejected(&VALID.replace(third, "10.0.0.300:7100"), 15, "not an address and port");
+    assert_rejected(&VALID.replace(third, "[fe80::1%eth0]:7100"), 15, "interface by its index");
+    assert_rejected(&VALID.replace(third, "10.0.0.3"), 15, "not an address and port");
+    assert_rejected(&VALID.replace(third, "10.0.0.3:0"), 15, "use a non-zero port");
     for unreachable in ["0.0.0.0:7100", "224.0.0.1:7100", "255.255.255.255:7100"] {
-        refused(&GOOD.replace(third, unreachable), 15, "use the unicast address");
+        assert_rejected(&VALID.replace(third, unreachable), 15, "use the unicast address");
     }
-    refused(&GOOD.replace(third, "[::ffff:10.0.0.3]:7100"), 15, "use 10.0.0.3:7100");
-    refused(&GOOD.replace(third, "[fe80::3]:7100"), 15, "link-local");
+    assert_rejected(&VALID.replace(third, "[::ffff:10.0.0.3]:7100"), 15, "use 10.0.0.3:7100");
+    assert_rejected(&VALID.replace(third, "[fe80::3]:7100"), 15, "link-local");
 }
 
 #[test]
 fn one_to_32_replicas() {
-    refused("group = 1\nreplicas = []\n", 2, "1 to 32");
+    assert_rejected("group = 1\nreplicas = []\n", 2, "1 to 32");
     let members = |n: u16| (0..n).map(|i| SocketAddr::from(([127, 0, 0, 1], 7000 + i))).collect::<Vec<_>>();
     let many = ClusterConfig::new(1, members(32));
     assert_eq!(ClusterConfig::parse(&many.to_toml()).unwrap(), many);
-    assert!(refusal(&ClusterConfig::new(1, members(33)).to_toml()).1.contains("33 replicas"));
+    assert!(parse_error(&ClusterConfig::new(1, members(33)).to_toml()).1.contains("33 replicas"));
 }
 
 #[test]
 fn sizes_are_powers_of_two_within_memory() {
-    let with = |line: &str| GOOD.replace("group = 7", &format!("group = 7\n{line}"));
-    refused(&with("log_slots = 1000"), 3, "power of two");
-    refused(&with("log_slots = 8"), 3, "16 to");
-    refused(&with("log_slots = 0"), 3, "power of two");
-    refused(&with("log_slots = 131072"), 3, "16 to 65536");
-    refused(&with("quorum_window = 524288"), 3, "power of two, 16 to 262144");
-    refused(&with("log_slots = 64\nquorum_window = 128"), 4, "exceeds log_slots");
-    refused(&with("payload_bytes_max = 1393"), 3, "1100 to 1392");
+    let with = |line: &str| VALID.replace("group = 7", &format!("group = 7\n{line}"));
+    assert_rejected(&with("log_slots = 1000"), 3, "power of two");
+    assert_rejected(&with("log_slots = 8"), 3, "16 to");
+    assert_rejected(&with("log_slots = 0"), 3, "power of two");
+    assert_rejected(&with("log_slots = 131072"), 3, "16 to 65536");
+    assert_rejected(&with("quorum_window = 524288"), 3, "power of two, 16 to 262144");
+    assert_rejected(&with("log_slots = 64\nquorum_window = 128"), 4, "exceeds log_slots");
+    assert_rejected(&with("payload_bytes_max = 1393"), 3, "1100 to 1392");
     // Smaller than what an op may return.
-    refused(&with("payload_bytes_max = 1099"), 3, "1100 to 1392");
+    assert_rejected(&with("payload_bytes_max = 1099"), 3, "1100 to 1392");
     assert_eq!(ClusterConfig::parse(&with("payload_bytes_max = 1100")).unwrap().payload_bytes_max, 1100);
     assert_eq!(ClusterConfig::parse(&with("log_slots = 64")).unwrap().quorum_window, 64);
 }
 
 #[test]
-fn jumbo_frames_are_each_members_own_business() {
-    let with = |line: &str| GOOD.replace("group = 7", &format!("group = 7\n{line}"));
+fn mtu_is_per_member() {
+    let with = |line: &str| VALID.replace("group = 7", &format!("group = 7\n{line}"));
     let [plain, jumbo] = ["", "mtu = 9000"].map(|line| ClusterConfig::parse(&with(line)).unwrap());
     assert_eq!((plain.prepare_bytes_max(), jumbo.prepare_bytes_max()), (1392, 8892));
     assert_eq!(plain.config_hash(), jumbo.config_hash());
     assert_eq!(ClusterConfig::parse(&jumbo.to_toml()).unwrap(), jumbo);
-    assert!(!plain.to_toml().contains("mtu"), "the first release refuses the key");
-    refused(&with("mtu = 1400"), 3, "1500 to 9000");
-    refused(&with("mtu = 9001"), 3, "1500 to 9000");
-    refused(&with("log_slots = 65536\nmtu = 9000"), 4, "560 MiB");
-    refused(&with("payload_bytes_max = 8892"), 3, "`mtu = 9000`");
+    assert!(!plain.to_toml().contains("mtu"), "0.1.0 rejects the key");
+    assert_rejected(&with("mtu = 1400"), 3, "1500 to 9000");
+    assert_rejected(&with("mtu = 9001"), 3, "1500 to 9000");
+    assert_rejected(&with("log_slots = 65536\nmtu = 9000"), 4, "560 MiB");
+    assert_rejected(&with("payload_bytes_max = 8892"), 3, "`mtu = 9000`");
 }
 
 #[test]
-fn ipv6_leaves_less_room() {
+fn ipv6_reduces_payload_limit() {
     let v6 = "group = 1\n[[replicas]]\nindex = 0\naddress = \"[fd00::1]:7100\"\n";
     let config = ClusterConfig::parse(v6).unwrap();
     assert!(config.is_ipv6());
     assert_eq!(config.payload_bytes_max, 1372);
-    refused(&v6.replace("group = 1", "group = 1\npayload_bytes_max = 1392"), 2, "IPv6");
+    assert_rejected(&v6.replace("group = 1", "group = 1\npayload_bytes_max = 1392"), 2, "IPv6");
 }
 
 #[test]
 fn a_leader_has_one_thread_or_two() {
     for threads in [0, 3] {
-        assert!(refusal(&format!("leader_threads = {threads}\n{GOOD}")).1.contains("must be 1 or 2"));
+        assert!(parse_error(&format!("leader_threads = {threads}\n{VALID}")).1.contains("must be 1 or 2"));
     }
 }
 
 #[test]
 fn timeouts_are_bounded_and_consistent() {
-    let with = |line: &str| format!("{GOOD}\n[timeouts]\n{line}\n");
+    let with = |line: &str| format!("{VALID}\n[timeouts]\n{line}\n");
     assert_eq!(
         ClusterConfig::parse(&with("resend_timeout_ms = 7")).unwrap().timeouts,
         Timeouts { resend_timeout_ms: 7, ..Timeouts::default() }
     );
-    assert!(refusal(&with("resend_timeout_ms = 0")).1.contains("resend_timeout_ms = 0"));
-    assert!(refusal(&with("busy_poll_us = 20000")).1.contains("0 to 10000"));
-    assert!(refusal(&with("request_timeout_ms = 10")).1.contains("exceeds request_timeout_ms"));
-    assert_eq!(refusal(&with("heartbeat_interval_ms = 9000000")).0, 17);
+    assert!(parse_error(&with("resend_timeout_ms = 0")).1.contains("resend_timeout_ms = 0"));
+    assert!(parse_error(&with("busy_poll_us = 20000")).1.contains("0 to 10000"));
+    assert!(parse_error(&with("request_timeout_ms = 10")).1.contains("exceeds request_timeout_ms"));
+    assert_eq!(parse_error(&with("heartbeat_interval_ms = 9000000")).0, 17);
 }
 
 #[test]
-fn errors_of_a_file_name_it() {
+fn errors_include_path() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("cluster.toml");
     assert!(ClusterConfig::load(&path).unwrap_err().to_string().contains("cannot read"));
-    std::fs::write(&path, GOOD.replace("group = 7", "group = 7\nx = 1")).unwrap();
+    std::fs::write(&path, VALID.replace("group = 7", "group = 7\nx = 1")).unwrap();
     let error = ClusterConfig::load(&path).unwrap_err().to_string();
     assert!(error.contains("cluster.toml: line 3: unknown field `x`"), "{error}");
 }
 
 #[test]
 fn hash_covers_what_members_must_agree_on() {
-    let base = three();
+    let base = three_replicas();
     let mut seen = vec![base.config_hash()];
     let mut differs = |change: &dyn Fn(&mut ClusterConfig)| {
         let mut config = base.clone();
@@ -296,8 +302,8 @@ fn hash_covers_what_members_must_agree_on() {
 }
 
 #[test]
-fn hash_leaves_out_what_may_differ() {
-    let base = three();
+fn hash_excludes_per_member_settings() {
+    let base = three_replicas();
     let mut other = base.clone();
     other.batching = Batching::One;
     other.offloads = OffloadChoice::NONE;
@@ -309,7 +315,7 @@ fn hash_leaves_out_what_may_differ() {
 #[test]
 fn hash_is_stable_across_versions() {
     // A new version of the program must be able to join an old cluster: change this only with VERSION.
-    assert_eq!(three().config_hash(), 586_800_049_028_083_508);
+    assert_eq!(three_replicas().config_hash(), 586_800_049_028_083_508);
 }
 
 #[test]
@@ -323,15 +329,15 @@ fn offload_lists() {
 
 proptest! {
     #[test]
-    fn written_files_parse_to_the_same(
-        group: u32, count in 1usize..=32, one: bool, offloads: [bool; 3], slots in 4u32..14, window in 4u32..14,
+    fn to_toml_round_trips(
+        group: u32, count in 1usize..=32, unbatched: bool, offloads: [bool; 3], slots in 4u32..14, window in 4u32..14,
         payload in 1100u32..=1372, ipv6: bool, resend in 1u64..300, key_file in proptest::option::of("\\PC{1,9}"),
     ) {
         let ip: std::net::IpAddr =
             if ipv6 { "fd00::9".parse().unwrap() } else { "192.168.3.4".parse().unwrap() };
         let mut config = ClusterConfig::new(
             group, (0..count).map(|i| SocketAddr::new(ip, 1000 + i as u16)).collect());
-        config.batching = if one { Batching::One } else { Batching::Auto };
+        config.batching = if unbatched { Batching::One } else { Batching::Auto };
         config.offloads = OffloadChoice { broadcast: offloads[0], fast_ack: offloads[1], quorum: offloads[2] };
         config.log_slots = 1 << slots;
         config.quorum_window = 1 << window.min(slots);
@@ -350,8 +356,8 @@ proptest! {
 }
 
 #[test]
-fn hosts_are_named_and_keep_their_place_wherever_they_are() {
-    let named = GOOD.replace("10.0.0.3:7100", "DB2.example:7100");
+fn host_name_identifies_member_across_address_changes() {
+    let named = VALID.replace("10.0.0.3:7100", "DB2.example:7100");
     let parse = |text: &str, found: &str| {
         let ip = found.parse().unwrap();
         file::parse(text, &mut |host| match host {
@@ -360,36 +366,36 @@ fn hosts_are_named_and_keep_their_place_wherever_they_are() {
         })
         .map(|group| group.config)
     };
-    let (here, there) = (parse(&named, "10.0.0.3").unwrap(), parse(&named, "10.0.0.7").unwrap());
+    let (original, moved) = (parse(&named, "10.0.0.3").unwrap(), parse(&named, "10.0.0.7").unwrap());
     assert_eq!(
-        (here.replicas[2], there.replicas[2]),
+        (original.replicas[2], moved.replicas[2]),
         ("10.0.0.3:7100".parse().unwrap(), "10.0.0.7:7100".parse().unwrap())
     );
-    assert_eq!(here.config_hash(), there.config_hash());
-    assert_ne!(here.config_hash(), three().config_hash());
-    assert_eq!(parse(&here.to_toml(), "10.0.0.3").unwrap(), here);
-    // A group that began with addresses goes over to names, and one with names to others.
-    let was = |first: &str| format!("{named}first_address = \"{first}\"\n");
-    let renamed = parse(&was("10.0.0.3:7100"), "10.0.0.9").unwrap();
-    assert_eq!(renamed.config_hash(), three().config_hash());
+    assert_eq!(original.config_hash(), moved.config_hash());
+    assert_ne!(original.config_hash(), three_replicas().config_hash());
+    assert_eq!(parse(&original.to_toml(), "10.0.0.3").unwrap(), original);
+    // `first_address` lets a member switch from an address to a name, or from one name to another.
+    let with_first_address = |first: &str| format!("{named}first_address = \"{first}\"\n");
+    let renamed = parse(&with_first_address("10.0.0.3:7100"), "10.0.0.9").unwrap();
+    assert_eq!(renamed.config_hash(), three_replicas().config_hash());
     assert_eq!(parse(&renamed.to_toml(), "10.0.0.9").unwrap(), renamed);
-    let renamed = parse(&was("old.example:7100"), "10.0.0.9").unwrap();
+    let renamed = parse(&with_first_address("old.example:7100"), "10.0.0.9").unwrap();
     assert_eq!(renamed.identity(2), "old.example:7100");
     assert_eq!(parse(&renamed.to_toml(), "10.0.0.9").unwrap(), renamed);
 
-    let refused = |text: &str, found: &str| parse(text, found).unwrap_err().to_string();
+    let error = |text: &str, found: &str| parse(text, found).unwrap_err().to_string();
     assert!(
-        refused(&named.replace("DB2", "db3"), "10.0.0.3")
+        error(&named.replace("DB2", "db3"), "10.0.0.3")
             .starts_with("line 15: cannot resolve 'db3.example:7100'")
     );
-    assert!(refused(&named, "127.0.1.1").contains("db2.example:7100 resolves to 127.0.1.1 on this host"));
-    assert!(refused(&named, "10.0.0.2").contains("listed twice"));
+    assert!(error(&named, "127.0.1.1").contains("db2.example:7100 resolves to 127.0.1.1 on this host"));
+    assert!(error(&named, "10.0.0.2").contains("listed twice"));
 }
 
 #[test]
 fn a_listen_address_is_validated_and_does_not_identify_the_group() {
     let plain = "group = 1\n[[replicas]]\nindex = 0\naddress = '10.0.0.1:7100'\n";
-    let parse = |listen| file::parse(&format!("{plain}listen_address = '{listen}'"), &mut hosts::nobody);
+    let parse = |listen| file::parse(&format!("{plain}listen_address = '{listen}'"), &mut hosts::unspecified);
     for listen in ["0.0.0.0:7200", "172.17.0.2:7100"] {
         let group = parse(listen).unwrap();
         assert_eq!(group.listen_address(0), listen.parse().ok());

@@ -1,11 +1,11 @@
-//! What an editor leaves in a file of settings and nobody sees there.
+//! Detection of wrong encodings and invisible characters in configuration files.
 
-/// Line, from 1, and what is wrong with it.
-pub(super) type Flaw = (usize, String);
+/// A 1-based line number and an error message.
+pub(super) type LineError = (usize, String);
 
-/// The text of a file. A byte order mark is no part of it.
-pub(super) fn decode(bytes: &[u8]) -> Result<&str, Flaw> {
-    // Without a mark its zero bytes tell.
+/// Decodes a file as UTF-8, and strips the byte order mark.
+pub(super) fn decode(bytes: &[u8]) -> Result<&str, LineError> {
+    // NUL bytes indicate UTF-16 without a byte order mark.
     if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) || bytes.contains(&0) {
         let reason = "the file is UTF-16: save it as UTF-8 (`iconv -f UTF-16 -t UTF-8 FILE`)";
         return Err((1, reason.to_owned()));
@@ -17,13 +17,12 @@ pub(super) fn decode(bytes: &[u8]) -> Result<&str, Flaw> {
     Ok(text.strip_prefix('\u{feff}').unwrap_or(text))
 }
 
-/// Whether somebody has typed something there that he does not see.
 pub(super) fn has_invisible(text: &str) -> bool {
     text.chars().any(is_invisible)
 }
 
-/// The first character of a refused file that nobody sees, outside of strings and comments: TOML takes none there.
-pub(super) fn invisible(text: &str) -> Option<Flaw> {
+/// Finds the first invisible character outside strings and comments, where TOML allows none.
+pub(super) fn find_invisible(text: &str) -> Option<LineError> {
     let mut at = 0;
     while let Some(char) = text[at..].chars().next() {
         let rest = &text[at..];
@@ -44,18 +43,18 @@ pub(super) fn invisible(text: &str) -> Option<Flaw> {
     None
 }
 
-/// How long the string is with which `text` begins. One that is not closed ends with its line.
+/// Returns the length of the string literal at the start of `text`. An unterminated one ends with its line.
 fn string_bytes(text: &str, quote: char) -> usize {
-    let long = quote.to_string().repeat(3);
-    let is_long = text.starts_with(&long);
-    let end = if is_long { &long[..] } else { &long[..1] };
+    let triple_quote = quote.to_string().repeat(3);
+    let is_multiline = text.starts_with(&triple_quote);
+    let end = if is_multiline { &triple_quote[..] } else { &triple_quote[..1] };
     let mut escaped = false;
     for (at, char) in text.char_indices().skip(end.len()) {
         if escaped {
             escaped = false;
         } else if text[at..].starts_with(end) {
             return at + end.len();
-        } else if char == '\n' && !is_long {
+        } else if char == '\n' && !is_multiline {
             return at;
         } else {
             escaped = char == '\\' && quote == '"';
@@ -67,7 +66,7 @@ fn string_bytes(text: &str, quote: char) -> usize {
 fn is_invisible(char: char) -> bool {
     match char {
         ' ' | '\t' | '\r' | '\n' => false,
-        // Soft hyphen, spaces without width, marks of direction, a byte order mark in the middle.
+        // Soft hyphen, zero-width spaces, directional marks and the byte order mark.
         '\u{ad}'
         | '\u{180e}'
         | '\u{200b}'..='\u{200f}'
@@ -78,7 +77,7 @@ fn is_invisible(char: char) -> bool {
     }
 }
 
-/// The line, from 1, that follows these bytes.
+/// Returns the 1-based line number of the position after `bytes`.
 pub(super) fn line_after(bytes: &[u8]) -> usize {
     1 + bytes.iter().filter(|byte| **byte == b'\n').count()
 }
@@ -88,16 +87,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nobody_sees_is_found_outside_of_strings_and_comments() {
+    fn finds_invisible_characters_outside_strings_and_comments() {
         let strings = "a = \"\u{a0}\\\"\u{a0}\" # \u{a0}\nb = '\u{a0}\\'\nc = \"\"\"\n\u{a0}\"\n\"\"\"\nd = '''\n\u{a0}'''\n";
-        assert_eq!(invisible(strings), None);
+        assert_eq!(find_invisible(strings), None);
         for (char, name) in
             [('\u{a0}', "a non-breaking space (U+00A0)"), ('\u{200b}', "(U+200B)"), ('\0', "(U+0000)")]
         {
-            let (line, reason) = invisible(&format!("{strings}e{char}= 1\n")).unwrap();
+            let (line, reason) = find_invisible(&format!("{strings}e{char}= 1\n")).unwrap();
             assert_eq!(line, 8);
             assert!(reason.contains(name), "{reason}");
         }
-        assert_eq!(invisible("a = \"open\n\u{a0}").unwrap().0, 2);
+        assert_eq!(find_invisible("a = \"open\n\u{a0}").unwrap().0, 2);
     }
 }

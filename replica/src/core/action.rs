@@ -1,8 +1,8 @@
-//! What a replica wants done: the outputs of the core, carried out by the driver in order.
+//! The outputs of the core. The driver executes them in order.
 
+use crate::core::events::{EventFields, ReplicaEvent};
 use crate::core::log::{LogEntry, NotContiguous};
-use crate::core::news::{About, News};
-use crate::core::past::Past;
+use crate::core::meta::ReplicaMeta;
 use crate::core::snapshot::Snapshot;
 use crate::wire::message::MessageError;
 use crate::wire::peer::{PeerMessage, Refusal};
@@ -11,7 +11,7 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use std::net::SocketAddr;
 use thiserror::Error;
 
-/// How a gate is opened.
+/// The role in which the gate is opened.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
 pub enum GateRole {
     /// Count acknowledgements.
@@ -20,34 +20,34 @@ pub enum GateRole {
     Follow,
 }
 
-/// One output.
+/// An output of the core.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Broadcast a Prepare to all other members, who vote on it together with this replica.
+    /// Broadcast a Prepare to all other members. This replica counts towards its quorum.
     Prepare {
         /// First op of the batch.
         first: OpNumber,
         /// Last op of the batch.
         last: OpNumber,
-        /// Commit number that rides along.
+        /// Piggybacked commit number.
         commit: OpNumber,
         /// The batch.
         payload: Bytes,
     },
-    /// Look for the members where [`Replica::places`](super::Replica::places) has them, and add those that are new.
+    /// Update the endpoint with the member addresses in [`Replica::addresses`](super::Replica::addresses), adding new members.
     FollowPlaces,
-    /// Send a Prepare again (L6): identical but for the commit number, so the round tag must be a function
-    /// of what is repeated here.
+    /// Retransmit a Prepare (L6). Only the commit number may differ from the original, so the round tag must
+    /// be a function of the other fields.
     Resend {
         /// First op of the batch.
         first: OpNumber,
         /// Last op of the batch.
         last: OpNumber,
-        /// Commit number that rides along.
+        /// Piggybacked commit number.
         commit: OpNumber,
         /// The batch.
         payload: Bytes,
-        /// Who misses it.
+        /// The members that lack the batch.
         targets: ReplicaSet,
     },
     /// Broadcast the commit number to all other members.
@@ -55,11 +55,11 @@ pub enum Action {
         /// Everything up to here is committed.
         commit: OpNumber,
     },
-    /// Ask members where their logs end (L16). `Replica::on_tail` takes their answers, and the own one.
+    /// Request the last op of each target's log (L16). Pass the responses, and the local one, to `Replica::on_tail`.
     AskTails {
-        /// Of the question.
+        /// Sequence number of the request.
         number: u64,
-        /// Whom.
+        /// The members to query.
         targets: ReplicaSet,
     },
     /// Send a message to one member.
@@ -78,9 +78,9 @@ pub enum Action {
     },
     /// Open the gate.
     OpenGate {
-        /// As what.
+        /// The role to open it in.
         role: GateRole,
-        /// In which view.
+        /// The current view.
         view: View,
         /// Leader of the view.
         leader: ReplicaId,
@@ -89,71 +89,70 @@ pub enum Action {
         /// Last committed op.
         commit: OpNumber,
     },
-    /// Close the gate, hand over everything that it acknowledged, then call `Replica::on_frozen` (U1, U2).
+    /// Close the gate, deliver every op that it acknowledged, then call `Replica::on_frozen` (U1, U2).
     Freeze,
-    /// Sync to disk before anything that follows is carried out: this member was met for the first time (D6).
+    /// Persist a peer's storage ID before executing later actions (D6).
     SaveMember {
         /// The member.
         peer: ReplicaId,
-        /// Incarnation in which its memory begins.
+        /// Its storage ID.
         born: u32,
     },
-    /// Sync to disk before anything that follows is carried out (D7).
-    SavePast(Past),
-    /// Sync this to disk before anything that follows is carried out (D3).
+    /// Persist the replica's metadata before executing later actions (D7).
+    SavePast(ReplicaMeta),
+    /// Persist the views before executing later actions (D3).
     SaveState {
         /// Current view.
         view: View,
         /// Last view in which the replica was in normal operation (U4).
         last_normal_view: View,
     },
-    /// `disk`: queue a batch behind the stored log. `Replica::on_durable` tells when it is on disk.
+    /// In `disk` mode, append a batch to the stored log. Call `Replica::on_durable` once it is synced.
     LogAppend(LogEntry),
-    /// Another log took the place of what was behind `keep`. `disk`: replace what is stored; on disk before
-    /// anything that follows is carried out.
+    /// The log after `keep` was replaced. In `disk` mode, persist the new log before executing later actions.
     InstallLog {
-        /// The view whose log it is.
+        /// The view that the new log belongs to.
         view: View,
         /// The stored log is kept up to here.
         keep: OpNumber,
-        /// Stands for everything up to its op. The bytes are empty if the driver has streamed them to its storage.
+        /// A snapshot and its last op. The bytes are empty if the driver has streamed them to its storage.
         snapshot: Option<(OpNumber, Bytes)>,
-        /// What follows.
+        /// The batches after `keep` or the snapshot.
         entries: Vec<LogEntry>,
     },
-    /// `disk`: store a snapshot, at leisure; the stored log may forget what it stands for.
+    /// In `disk` mode, store a snapshot in the background. The log up to its op may then be compacted.
     StoreSnapshot {
         /// Its last op.
         op: OpNumber,
         /// The encoded snapshot.
         bytes: Bytes,
     },
-    /// `disk`: everything up to here is on disk; acknowledge it.
+    /// In `disk` mode, acknowledge ops that are now synced.
     Acknowledge {
         /// Last op.
         op: OpNumber,
     },
-    /// Encode a snapshot, best on another thread, and hand it to `Replica::on_snapshot`.
+    /// Encode a snapshot, preferably on another thread, and pass it to `Replica::on_snapshot`.
     EncodeSnapshot(Box<Snapshot>),
-    /// From now on this incarnation of a member counts, and no other (L2).
+    /// Count acks only from this incarnation of a member (L2).
     ExpectIncarnation {
         /// The member.
         peer: ReplicaId,
         /// Its incarnation.
         incarnation: u32,
     },
-    /// Tell the operator; nothing else follows from it.
+    /// Log a warning for the operator.
     Warn(Warning),
-    /// The same, and nothing is wrong.
-    Say(News),
-    /// Stop: this replica can do no more. It ignores all further input.
+    /// Log an event for the operator.
+    Say(ReplicaEvent),
+    /// Stop the replica. It ignores all further input.
     Fatal(Fatal),
 }
 
-/// Something that an operator should know.
+/// A problem that the operator should know about.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Error)]
 pub enum Warning {
-    /// A member with another configuration.
+    /// A peer has a different configuration.
     #[error(
         "rejected replica {peer}: it has a different configuration (hash {theirs:#018x}, local hash \
          {ours:#018x})"
@@ -163,10 +162,10 @@ pub enum Warning {
         peer: ReplicaId,
         /// Its hash.
         theirs: u64,
-        /// The hash here.
+        /// The local hash.
         ours: u64,
     },
-    /// A member that came back as if it had never been there.
+    /// A known peer restarted with an empty data directory.
     #[error(
         "rejected replica {peer}: it restarted without its stored state (incarnation {now}, previously \
          {known})"
@@ -179,23 +178,23 @@ pub enum Warning {
         /// The incarnation that it has now.
         now: u32,
     },
-    /// This replica's memory is older than what others know of it.
+    /// The data directory was rolled back: peers know a later state of this replica.
     #[error(
         "rollback detected: the data directory is an older copy that lacks incarnation {life} of this \
          replica, or writes acknowledged since. This replica does not vote until it has fetched the \
          missing ops from the others"
     )]
     Forgot {
-        /// The incarnation in which it was met.
+        /// The incarnation that a peer remembers.
         life: u32,
     },
-    /// It was found out only after it had taken part.
+    /// The rollback was detected only after this replica had rejoined the group.
     #[error(
         "this replica rejoined before any peer could detect that its data directory is an older copy: \
          writes acknowledged after the copy was made may be lost"
     )]
     ServedFromCopy,
-    /// The group was founded more than once, and a directory of another founding is in use.
+    /// A peer has a different cluster ID, because the group was bootstrapped more than once.
     #[error(
         "replica {member} has a different cluster ID from this replica, so they ignore each other. \
          Bootstrap the one whose data directory is obsolete with an empty directory, or replace it if its ID has \
@@ -206,15 +205,15 @@ pub enum Warning {
         /// The member.
         member: ReplicaId,
     },
-    /// A member turned this replica away, and this replica can do without it.
+    /// A peer rejected this replica, which can continue without that peer.
     #[error("rejected by replica {by}: {reason}")]
     TurnedAway {
         /// The member.
         by: ReplicaId,
-        /// Why.
+        /// The reason.
         reason: Refusal,
     },
-    /// A member should have answered long ago.
+    /// A peer has been unreachable for a long time.
     #[error(
         "replica {member} does not respond: check that it is running, that firewalls allow UDP in both \
          directions, that both replicas have an up-to-date cluster.toml, and that no IPsec policy lacks a key \
@@ -224,67 +223,68 @@ pub enum Warning {
         /// The member.
         member: ReplicaId,
     },
-    /// A new group waits for members that it never met.
+    /// A new group is still waiting for some of its voters.
     #[error(
         "a new group needs all its voters to start, and is still waiting for replicas {members:?}: are \
          they reachable and running with this cluster.toml?"
     )]
     Missing {
-        /// Who.
+        /// The missing voters.
         members: ReplicaSet,
     },
-    /// A clock is not as the others are. Said once, and again when it was right for a while.
+    /// A member's clock deviates from cluster time. Repeated only after the clock has been correct for a while.
     #[error(
         "the clock of replica {member} is {} s {} cluster time: check its synchronisation (NTP)",
         ahead_ms.unsigned_abs() / 1000, if *ahead_ms > 0 { "ahead of" } else { "behind" }
     )]
     WrongClock {
-        /// Whose.
+        /// The member.
         member: ReplicaId,
         /// By how many milliseconds it is ahead.
         ahead_ms: i64,
     },
-    /// The state is as large as a member can hold. Said once, and again when there was room for a while.
+    /// The state has reached a member's size limit. Repeated only after the state has shrunk.
     #[error(
         "the state uses {} MiB, and the limit of replica {member} is {} MiB: writes that could grow it \
          are refused. Delete data, or raise state_bytes_max on that replica",
         state_bytes >> 20, max >> 20
     )]
     Full {
-        /// What it takes.
+        /// The size of the state.
         state_bytes: u64,
-        /// What the member holds that holds the least.
+        /// The lowest limit among the voters.
         max: u64,
-        /// That member.
+        /// The voter with that limit.
         member: ReplicaId,
     },
-    /// Members were added while this one was away.
+    /// A voter's address is unknown, because it was added while this replica was down.
     #[error("the address of voter {0} is not known yet. If this persists, update and reload cluster.toml")]
     UnknownVoter(ReplicaId),
-    /// A question was refused: the state machine panicked at it.
+    /// A query was rejected because the state machine panicked.
     #[error("the application panicked in a query; the query was rejected and the state is unchanged")]
     QuestionPanicked,
-    /// Two members applied the same ops and are no longer alike.
+    /// Two members applied the same ops with different results.
     #[error(
         "replica {me} diverged from its leader, replica {leader}, at {}: `apply` is not deterministic, or \
          behaves differently in their application versions",
-        since(*agreed, *differ)
+        format_op_range(*agreed, *differ)
     )]
     Diverged {
         /// The member that noticed.
         me: ReplicaId,
         /// The member that it compared with.
         leader: ReplicaId,
-        /// Last op after which they are known to have been alike.
+        /// The last op after which they are known to have agreed.
         agreed: OpNumber,
-        /// First op after which they are known to have differed: the next one, unless those between are forgotten.
+        /// The first op after which they are known to have differed. It follows `agreed`, unless the
+        /// fingerprints in between were discarded.
         differ: OpNumber,
     },
 }
 
 impl Warning {
-    /// What it is about.
-    pub fn about(&self) -> About {
+    /// Returns the structured fields to log with this warning.
+    pub fn fields(&self) -> EventFields {
         match *self {
             Self::PeerConfigMismatch { peer: member, .. }
             | Self::PeerRestarted { peer: member, .. }
@@ -292,18 +292,19 @@ impl Warning {
             | Self::TurnedAway { by: member, .. }
             | Self::Silent { member }
             | Self::WrongClock { member, .. }
-            | Self::Full { member, .. } => About::member(member),
-            Self::UnknownVoter(member) => About::member(member),
-            Self::Diverged { leader, differ, .. } => About { op: Some(differ), ..About::member(leader) },
+            | Self::Full { member, .. } => EventFields::member(member),
+            Self::UnknownVoter(member) => EventFields::member(member),
+            Self::Diverged { leader, differ, .. } => {
+                EventFields { op: Some(differ), ..EventFields::member(leader) }
+            }
             Self::Forgot { .. } | Self::ServedFromCopy | Self::Missing { .. } | Self::QuestionPanicked => {
-                About::default()
+                EventFields::default()
             }
         }
     }
 }
 
-/// The op, or those among which it is.
-fn since(agreed: OpNumber, differ: OpNumber) -> String {
+fn format_op_range(agreed: OpNumber, differ: OpNumber) -> String {
     let first = agreed.next();
     if first == differ { format!("op {differ}") } else { format!("one of the ops {first} to {differ}") }
 }
@@ -311,36 +312,36 @@ fn since(agreed: OpNumber, differ: OpNumber) -> String {
 /// Why a replica stops.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Fatal {
-    /// The others know a later life of it, which this process is not.
+    /// A peer has seen a later incarnation with this replica's ID.
     #[error(
         "duplicate replica ID: replica {by} has seen incarnation {life}, but this process is incarnation \
          {mine}. Check whether a copy of the data directory is in use, possibly on another host. Only one \
          process may run; the newer one has taken over"
     )]
     Replaced {
-        /// Who met it.
+        /// The peer that reported it.
         by: ReplicaId,
-        /// The other's incarnation.
+        /// The incarnation of the other process.
         life: u32,
-        /// The own one.
+        /// The incarnation of this process.
         mine: u32,
     },
-    /// Turned away by a member without which it cannot work.
+    /// A peer that this replica depends on has rejected it.
     #[error("rejected by replica {by}: {reason}")]
     TurnedAway {
         /// The member.
         by: ReplicaId,
-        /// Why.
+        /// The reason.
         reason: Refusal,
     },
-    /// The group was founded again without this replica's directory.
+    /// The group was bootstrapped again without this replica's data directory.
     #[error(
         "the data directory has a different cluster ID from replicas {members:?}, and was left unchanged. \
          To join them, bootstrap with an empty directory (or start as a replacement, if this replica ID has \
          already run in their group). In a restored group, all must start from the same backup"
     )]
     OtherFounding {
-        /// Who is of another one.
+        /// The members with a different cluster ID.
         members: ReplicaSet,
     },
     /// A batch that no correct leader sends; its ops were acknowledged, so they cannot be skipped.
@@ -355,16 +356,16 @@ pub enum Fatal {
         /// What is wrong with it.
         flaw: BatchFlaw,
     },
-    /// Too many members lost their memory at once.
+    /// Too many members lost their in-memory logs at once.
     #[error(
         "the state is lost: {lost} of {members} replicas lost their in-memory logs at the same time, so \
          the others cannot tell what was committed. Keep the surviving replicas running: with durability \
          memory they hold the only copy"
     )]
     StateLost {
-        /// Members without memory.
+        /// The number of members without a log.
         lost: usize,
-        /// All members.
+        /// The size of the group.
         members: usize,
     },
     /// The state machine cannot read a command that the group has committed.
@@ -374,7 +375,7 @@ pub enum Fatal {
     Halted {
         /// The op.
         op: OpNumber,
-        /// What the machine said.
+        /// The state machine's error message.
         reason: String,
     },
     /// Several snapshots in a row could not be restored.
@@ -385,12 +386,12 @@ pub enum Fatal {
         /// What is wrong with it.
         reason: String,
     },
-    /// The fast path handed over ops out of order.
+    /// The fast path delivered ops out of order.
     #[error("the fast path delivered ops out of order: {0}")]
     OutOfOrder(#[from] NotContiguous),
 }
 
-/// What can be wrong with a batch.
+/// The reason why a batch is malformed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum BatchFlaw {
     /// An entry cannot be read.

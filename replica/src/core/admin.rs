@@ -1,4 +1,4 @@
-//! What the operator and the driver change at run time: settings, membership and leadership.
+//! Run-time changes by the operator and the driver: settings, membership and leadership.
 //!
 //! In a leadership transfer, the leader holds new requests, commits what is in flight, and leaves for a view whose leader has all of
 //! it. To the others that is an ordinary view change without a timeout.
@@ -12,7 +12,7 @@ use electrode::types::{OpNumber, ReplicaId, View};
 use super::membership::{Blocked, Change, Planner};
 use super::plant::Plant;
 use super::sessions::Caller;
-use super::{Departure, Replica, ReplicaConfig, Role, VoteChange, Waits};
+use super::{ChangeProgress, Replica, ReplicaConfig, Role, ViewChangeReason, WaitReason};
 use crate::machine::StateMachine;
 use crate::wire::batch::{self, BatchEntry};
 use crate::wire::compat;
@@ -27,7 +27,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Changes timeouts and batching.
-    pub fn set_pace(&mut self, change: impl FnOnce(&mut ReplicaConfig)) {
+    pub fn update_config(&mut self, change: impl FnOnce(&mut ReplicaConfig)) {
         change(&mut self.ctx.config);
         self.pipeline.batcher.set_batching(self.ctx.config.batching);
     }
@@ -41,22 +41,22 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Sets the longest payload that travels between this member and the others in one piece.
-    pub fn set_reach(&mut self, payload_bytes: usize) {
+    /// Sets the longest payload that fits the path MTU between this member and the others.
+    pub fn set_path_payload_bytes(&mut self, payload_bytes: usize) {
         self.peers.set_own_payload_bytes(&mut self.ctx, &self.state, payload_bytes);
-        self.fit_batches();
+        self.update_batch_limit();
     }
 
-    pub(super) fn fit_batches(&mut self) {
+    pub(super) fn update_batch_limit(&mut self) {
         self.pipeline.batcher.set_payload_bytes_max(self.peers.batch_bytes_max());
     }
 
     /// Lets the network device pace snapshots, at [`Self::transfer_bytes_per_s`].
-    pub(crate) fn leave_pace_to_device(&mut self, device_paces: bool) {
+    pub(crate) fn set_device_pacing(&mut self, device_paces: bool) {
         self.donor.set_device_paces(device_paces);
     }
 
-    /// Tells the replica the oldest protocol version that can run with the group's configuration.
+    /// Sets the oldest protocol version that can run with the group's configuration.
     pub(crate) fn require_version(&mut self, version: Version) {
         self.handshake.require_version(version);
     }
@@ -75,13 +75,13 @@ impl<M: StateMachine> Replica<M> {
     /// # Panics
     /// If there are [`MEMBERS_MAX`] already.
     pub fn add_member(&mut self, now: u64) {
-        assert!(self.ctx.config.everybody() < MEMBERS_MAX, "too many members");
+        assert!(self.ctx.config.member_count() < MEMBERS_MAX, "too many members");
         self.ctx.advance(now);
         let others = self.peers.others();
         self.ctx.config.observers += 1;
         self.peers.add(&self.ctx);
-        self.handshake.greet_within(&self.ctx, 0);
-        self.fit_batches();
+        self.handshake.schedule_hello(&self.ctx, 0);
+        self.update_batch_limit();
         // The leader promotes a member only when the others know it.
         others.iter().for_each(|to| self.peers.send_info(&mut self.ctx, &self.state, to));
     }
@@ -96,21 +96,21 @@ impl<M: StateMachine> Replica<M> {
         self.membership.requests.is_outdated(&self.ctx, &self.state, (nonce, step), seen)
     }
 
-    /// Takes the next step to promote or demote a member. `only_tries` makes it a dry run.
-    pub fn change_vote(&mut self, now: u64, member: ReplicaId, votes: bool, only_tries: bool) -> VoteChange {
-        self.change(now, only_tries, |planner| planner.set_vote(member, votes))
+    /// Takes the next step to promote or demote a member. `dry_run` makes it a dry run.
+    pub fn change_vote(&mut self, now: u64, member: ReplicaId, votes: bool, dry_run: bool) -> ChangeProgress {
+        self.change(now, dry_run, |planner| planner.set_vote(member, votes))
     }
 
-    /// Takes the next step to move a member, or to add one with the next ID. `only_tries` makes it a dry run.
-    pub fn change_place(
+    /// Takes the next step to move a member, or to add one with the next ID. `dry_run` makes it a dry run.
+    pub fn change_address(
         &mut self,
         now: u64,
         member: ReplicaId,
         from: Option<SocketAddr>,
         to: SocketAddr,
-        only_tries: bool,
-    ) -> VoteChange {
-        self.change(now, only_tries, |planner| planner.set_address(member, from, to))
+        dry_run: bool,
+    ) -> ChangeProgress {
+        self.change(now, dry_run, |planner| planner.set_address(member, from, to))
     }
 
     /// Takes the next step to remove a member for good. `address` is where it is now.
@@ -120,12 +120,12 @@ impl<M: StateMachine> Replica<M> {
         member: ReplicaId,
         address: Option<SocketAddr>,
         dry_run: bool,
-    ) -> VoteChange {
+    ) -> ChangeProgress {
         self.change(now, dry_run, |planner| planner.remove(member, address))
     }
 
     /// Takes the next step to move the group to the latest protocol version.
-    pub(crate) fn upgrade_protocol(&mut self, now: u64, dry_run: bool) -> VoteChange {
+    pub(crate) fn upgrade_protocol(&mut self, now: u64, dry_run: bool) -> ChangeProgress {
         self.change(now, dry_run, |planner| planner.upgrade())
     }
 
@@ -134,33 +134,33 @@ impl<M: StateMachine> Replica<M> {
         now: u64,
         dry_run: bool,
         plan: impl FnOnce(Planner<'_>) -> Result<Change, Blocked>,
-    ) -> VoteChange {
+    ) -> ChangeProgress {
         let Self { membership, ctx, state, peers, pipeline, .. } = self;
         ctx.advance(now);
         if !state.is_leader() {
-            return VoteChange::NotLeader;
+            return ChangeProgress::NotLeader;
         }
         let (inherited, is_transferring) =
             (self.leader.view_start(state).length, self.leadership_transfer.is_some());
         match plan(Planner { membership, ctx, state, peers, pipeline, inherited, is_transferring, dry_run }) {
             Ok(Change::Version) => peers.upgrade(ctx, state),
-            Ok(Change::Address(place)) => self.prepare_own(&place.bytes()),
+            Ok(Change::Address(entry)) => self.prepare_internal(&entry.bytes()),
             Ok(Change::Voters(voters)) => {
-                self.prepare_own(&voters.mask().to_le_bytes());
-                // The lease rests on a quorum of the old voters (L12).
+                self.prepare_internal(&voters.mask().to_le_bytes());
+                // The lease depends on a quorum of the old voters (L12).
                 self.lose_lease();
             }
             Err(Blocked::Status(status)) => return status,
             Err(Blocked::Transfer(reason)) => {
-                self.start_own_transfer();
-                return VoteChange::UnderWay(reason);
+                self.start_internal_transfer();
+                return ChangeProgress::UnderWay(reason);
             }
         }
-        VoteChange::UnderWay(Waits::Commit)
+        ChangeProgress::UnderWay(WaitReason::Commit)
     }
 
     /// Sends an op without a client, in a batch of its own.
-    fn prepare_own(&mut self, command: &[u8]) {
+    fn prepare_internal(&mut self, command: &[u8]) {
         let mut payload = BytesMut::new();
         batch::encode_header(self.cluster_time_ms(), &mut payload);
         BatchEntry::whole(0, 0, command).encode(&mut payload);
@@ -181,7 +181,7 @@ pub struct LeadershipTransfer {
     /// The leader stops waiting for ops in flight at this time.
     leave_at: u64,
     /// The replica started it, so the driver does not poll it.
-    is_own: bool,
+    is_internal: bool,
     held: Vec<Caller>,
 }
 
@@ -189,7 +189,7 @@ pub struct LeadershipTransfer {
 impl<M: StateMachine> Replica<M> {
     /// Takes the next step of a leadership transfer. Returns true once there is nothing to wait for, which is at once if this replica
     /// does not lead or nobody can take over.
-    pub fn hand_over(&mut self, now: u64) -> bool {
+    pub fn transfer_leadership(&mut self, now: u64) -> bool {
         self.ctx.advance(now);
         if !matches!(self.state.role(), Role::Freezing | Role::ViewChange) {
             let successor = self.successor_view(None);
@@ -204,7 +204,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Transfers leadership to `to`, or to any voter, and holds back requests while it catches up. Call this while this replica leads,
     /// until it returns true: then the successor did not catch up in time, and the transfer is cancelled.
-    pub(crate) fn hand_over_to(&mut self, now: u64, to: Option<ReplicaId>) -> bool {
+    pub(crate) fn transfer_leadership_to(&mut self, now: u64, to: Option<ReplicaId>) -> bool {
         self.ctx.advance(now);
         self.probe_if_idle();
         let (is_overdue, successor) = (self.begin_transfer(false), self.successor_view(to));
@@ -215,18 +215,18 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Starts a transfer unless one is under way. Returns whether its time is up.
-    fn begin_transfer(&mut self, is_own: bool) -> bool {
+    fn begin_transfer(&mut self, is_internal: bool) -> bool {
         let new = LeadershipTransfer {
             leave_at: self.ctx.now + self.ctx.config.leader_timeout_ns / 2,
-            is_own,
+            is_internal,
             held: Vec::new(),
         };
         self.ctx.now >= self.leadership_transfer.get_or_insert(new).leave_at
     }
 
     /// Moves to the first view in which voters can change, which this replica also leads. From then on, hands over to another voter.
-    pub(super) fn start_own_transfer(&mut self) {
-        if self.leadership_transfer.as_ref().is_none_or(|transfer| transfer.is_own) {
+    pub(super) fn start_internal_transfer(&mut self) {
+        if self.leadership_transfer.as_ref().is_none_or(|transfer| transfer.is_internal) {
             let own = (!self.state.view_version().has_dynamic_voters())
                 .then(|| compat::first_reconfigurable_view(self.ctx.config.me));
             self.transfer_to(own.or_else(|| self.successor_view(None)), true);
@@ -234,14 +234,14 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Leaves for `view` once nothing is in flight. Without a view, cancels the transfer.
-    fn transfer_to(&mut self, view: Option<View>, is_own: bool) {
+    fn transfer_to(&mut self, view: Option<View>, is_internal: bool) {
         let Some(view) = view else { return self.end_transfer() };
         let is_drained = !self.has_reads()
             && self.executor.queued_reads() == 0
             && !self.pipeline.has_queued()
             && self.state.applied() == self.state.last_op();
-        if self.begin_transfer(is_own) || is_drained {
-            self.leave_for(view, Departure::Handover);
+        if self.begin_transfer(is_internal) || is_drained {
+            self.leave_for(view, ViewChangeReason::Handover);
         }
     }
 

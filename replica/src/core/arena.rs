@@ -1,6 +1,7 @@
-//! Small byte strings without an allocation each: they are cut from a large buffer, which is freed (or
-//! reused) once the last of them is gone. Suits what is dropped in about the order in which it was made:
-//! log payloads and queued reads.
+//! An arena for small byte strings.
+//!
+//! Strings are split off a large buffer, which is freed or reused when the last of them is dropped. This
+//! suits data that is dropped roughly in allocation order, such as log payloads and queued reads.
 
 use bytes::{Bytes, BytesMut};
 
@@ -20,12 +21,12 @@ impl Default for Arena {
 }
 
 impl Arena {
-    /// A copy of `bytes`.
+    /// Returns a copy of `bytes`.
     pub fn copy(&mut self, bytes: &[u8]) -> Bytes {
         self.build(bytes.len(), |chunk| chunk.extend_from_slice(bytes))
     }
 
-    /// What `write` appends, of which it announces at most `bytes_max`.
+    /// Returns the bytes that `write` appends, which should be at most `bytes_max`.
     pub fn build(&mut self, bytes_max: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
         debug_assert!(self.chunk.is_empty());
         self.chunk.reserve(bytes_max);
@@ -39,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_are_independent_of_the_arena_and_of_each_other() {
+    fn copies_outlive_arena() {
         let mut arena = Arena::default();
         let copies: Vec<Bytes> = (0..5000u32).map(|i| arena.copy(&i.to_le_bytes().repeat(9))).collect();
         drop(arena);

@@ -1,10 +1,10 @@
-//! Requests on their way into Prepares.
+//! Batches client requests into Prepare payloads.
 //!
-//! Requests are written straight into the payload that will be sent. A batch is taken by whoever has room in
-//! the pipeline, as late as possible: an idle leader takes a batch of one at once, a busy one finds in the
-//! next batch whatever queued in the meantime. So batching never delays a request that could have been sent.
+//! Requests are encoded directly into the payload. The leader takes a batch whenever the pipeline has room:
+//! an idle leader takes a single request at once, and a busy one takes everything that has queued. Batching
+//! thus never delays a request that could have been sent.
 //!
-//! A command that does not fit a batch becomes several entries in a row ([`crate::core::large`]).
+//! A command that does not fit a batch is split into consecutive entries ([`crate::core::large`]).
 
 use crate::wire::batch::{self, BATCH_HEADER_BYTES, BatchEntry, ENTRY_HEADER_BYTES};
 use bytes::{Bytes, BytesMut};
@@ -15,34 +15,33 @@ use std::collections::VecDeque;
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Batching {
-    /// One: the paper's setting.
+    /// One request per Prepare, as in the paper.
     One,
     /// As many as are waiting when the pipeline has room.
     #[default]
     Auto,
 }
 
-/// The payload of one Prepare to be.
+/// The payload of a future Prepare.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
     /// Number of ops.
     pub ops: u64,
-    /// When the first of them was queued, by [`Batcher::set_now`].
+    /// When the first op was queued, according to [`Batcher::set_now`].
     pub since: u64,
-    /// Their entries.
+    /// The encoded entries.
     pub payload: Bytes,
 }
 
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// A batch whose time is not known yet: it leaves later.
+/// A closed batch. It gets its timestamp when it is sent.
 #[derive(Debug)]
 struct Unsent {
     ops: u64,
     since: u64,
     payload: BytesMut,
-    /// A part of a command is in it.
-    holds_part: bool,
+    has_fragment: bool,
 }
 
 /// The queue of requests that have no op number yet.
@@ -54,14 +53,14 @@ pub struct Batcher {
     open: BytesMut,
     open_ops: u64,
     open_since: u64,
-    open_holds_part: bool,
+    open_has_fragment: bool,
     now: u64,
     queued_ops: u64,
     queued_bytes: usize,
 }
 
 impl Batcher {
-    /// An empty queue for payloads of at most `payload_bytes_max`.
+    /// Creates an empty queue for payloads of at most `payload_bytes_max`.
     pub fn new(batching: Batching, payload_bytes_max: usize) -> Self {
         Self {
             batching,
@@ -71,89 +70,90 @@ impl Batcher {
             open_ops: 0,
             open_since: 0,
             now: 0,
-            open_holds_part: false,
+            open_has_fragment: false,
             queued_ops: 0,
             queued_bytes: 0,
         }
     }
 
-    /// Whether what is queued from now on may share a payload.
+    /// Sets the batching policy for later requests.
     pub fn set_batching(&mut self, batching: Batching) {
         self.batching = batching;
     }
 
-    /// What is queued from now on makes payloads of at most this length.
+    /// Sets the payload limit for later requests.
     pub fn set_payload_bytes_max(&mut self, payload_bytes_max: usize) {
         self.payload_bytes_max = payload_bytes_max;
     }
 
-    /// What is queued from now on is queued at this time.
+    /// Sets the arrival time recorded for later requests.
     pub fn set_now(&mut self, now: u64) {
         self.now = now;
     }
 
-    /// Ops that a command takes.
+    /// Returns the number of ops that `command` needs.
     pub fn ops_of(&self, command: &[u8]) -> usize {
-        command.len().div_ceil(self.part_bytes()).max(1)
+        command.len().div_ceil(self.fragment_bytes()).max(1)
     }
 
-    /// What a batch holds of a command that has it for itself.
-    fn part_bytes(&self) -> usize {
+    /// Returns the longest command fragment that fits an otherwise empty batch.
+    fn fragment_bytes(&self) -> usize {
         self.payload_bytes_max - BATCH_HEADER_BYTES - ENTRY_HEADER_BYTES
     }
 
-    /// Queues a request, in as many ops as it takes and nothing in between.
+    /// Queues a request as one or more consecutive ops.
     ///
     /// # Panics
-    /// If it takes more than 65535.
+    /// If it needs more than 65535 ops.
     pub fn push_request(&mut self, client: u64, request: u64, command: &[u8]) {
         let parts = self.ops_of(command);
         if parts == 1 {
             return self.push(BatchEntry::whole(client, request, command));
         }
-        // The first part fills the batch that is open, unless that takes an op more.
+        // The first fragment fills the open batch, unless that would need an extra op.
         let room = self.payload_bytes_max.saturating_sub(self.open.len() + ENTRY_HEADER_BYTES);
-        let fills = self.open_ops > 0 && room + (parts - 1) * self.part_bytes() >= command.len();
-        let (first, rest) = command.split_at(if fills { room } else { self.part_bytes() });
+        let fills = self.open_ops > 0 && room + (parts - 1) * self.fragment_bytes() >= command.len();
+        let (first, rest) = command.split_at(if fills { room } else { self.fragment_bytes() });
         let parts = u16::try_from(parts).expect("the leader bounds commands");
-        for (part, command) in (0..parts).zip(std::iter::once(first).chain(rest.chunks(self.part_bytes()))) {
+        for (part, command) in
+            (0..parts).zip(std::iter::once(first).chain(rest.chunks(self.fragment_bytes())))
+        {
             self.push(BatchEntry { client, request, command, part, parts });
         }
     }
 
-    /// Whether a part of a command is in what [`Self::take`] gives.
+    /// Returns whether the next batch contains a fragment of a command.
     pub fn next_holds_part(&self) -> bool {
-        self.full.front().map_or(self.open_holds_part, |batch| batch.holds_part)
+        self.full.front().map_or(self.open_has_fragment, |batch| batch.has_fragment)
     }
 
-    /// Whether waiting would add nothing to what [`Self::take`] gives.
+    /// Returns whether the next batch is closed or contains a fragment, so that it should not wait for more requests.
     pub fn next_is_ready(&self) -> bool {
-        !self.full.is_empty() || self.open_holds_part
+        !self.full.is_empty() || self.open_has_fragment
     }
 
     /// Queues an entry, which must fit a payload alone.
     pub fn push(&mut self, entry: BatchEntry<'_>) {
         let bytes = entry.encoded_bytes();
         debug_assert!(BATCH_HEADER_BYTES + bytes <= self.payload_bytes_max);
-        let alone = self.batching == Batching::One;
-        if self.open_ops > 0 && (alone || self.open.len() + bytes > self.payload_bytes_max) {
+        let is_unbatched = self.batching == Batching::One;
+        if self.open_ops > 0 && (is_unbatched || self.open.len() + bytes > self.payload_bytes_max) {
             let batch = self.close();
             self.full.push_back(batch);
         }
         if self.open_ops == 0 {
             self.open_since = self.now;
-            self.open.reserve(if alone { BATCH_HEADER_BYTES + bytes } else { self.payload_bytes_max });
+            self.open.reserve(if is_unbatched { BATCH_HEADER_BYTES + bytes } else { self.payload_bytes_max });
             batch::encode_header(0, &mut self.open);
         }
         entry.encode(&mut self.open);
-        self.open_holds_part |= entry.parts > 0;
+        self.open_has_fragment |= entry.parts > 0;
         self.open_ops += 1;
         self.queued_ops += 1;
         self.queued_bytes += bytes;
     }
 
-    /// The next batch, full or not, which leaves now: at `time_ms` of the group's time. `None` if nothing
-    /// is queued.
+    /// Removes the next batch, full or not, and stamps it with the cluster time `time_ms`. Returns `None` if the queue is empty.
     pub fn take(&mut self, time_ms: u64) -> Option<Batch> {
         let Unsent { ops, since, mut payload, .. } = match self.full.pop_front() {
             Some(batch) => batch,
@@ -166,12 +166,12 @@ impl Batcher {
         Some(Batch { ops, since, payload: payload.freeze() })
     }
 
-    /// Number of requests that are queued.
+    /// Returns the number of queued ops.
     pub fn queued_ops(&self) -> u64 {
         self.queued_ops
     }
 
-    /// Bytes that they take.
+    /// Returns the encoded size of the queued ops.
     pub fn queued_bytes(&self) -> usize {
         self.queued_bytes
     }
@@ -181,7 +181,7 @@ impl Batcher {
             ops: std::mem::take(&mut self.open_ops),
             since: self.open_since,
             payload: self.open.split(),
-            holds_part: std::mem::take(&mut self.open_holds_part),
+            has_fragment: std::mem::take(&mut self.open_has_fragment),
         }
     }
 }
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_a_little_longer_than_a_batch_take_a_little_more_than_one() {
+    fn first_fragment_fills_open_batch() {
         let mut batcher = Batcher::new(Batching::Auto, 1000);
         (1..=5).for_each(|client| batcher.push_request(client, 1, &[7; 1050]));
         assert_eq!(batcher.queued_ops(), 10);
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn one_means_one() {
+    fn batching_one_yields_single_requests() {
         let mut batcher = Batcher::new(Batching::One, 1000);
         for request in 1..=3 {
             push(&mut batcher, request, 5);
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn auto_takes_what_is_there() {
+    fn batching_auto_takes_all_queued() {
         let mut batcher = Batcher::new(Batching::Auto, 1000);
         assert_eq!(batcher.take(0), None);
         push(&mut batcher, 1, 5);
@@ -229,14 +229,13 @@ mod tests {
     }
 
     proptest! {
-        /// Commands of any length, whole or in parts, come out of the log as they went in.
         #[test]
-        fn splitting_and_joining_is_the_identity(
+        fn fragmentation_round_trips(
             sizes in proptest::collection::vec(0usize..2000, 0..20),
-            one: bool,
+            is_unbatched: bool,
         ) {
             const MAX: usize = 200;
-            let mut batcher = Batcher::new(if one { Batching::One } else { Batching::Auto }, MAX);
+            let mut batcher = Batcher::new(if is_unbatched { Batching::One } else { Batching::Auto }, MAX);
             let command = |request: usize, size: usize| -> Vec<u8> { (0..size).map(|i| (i + request) as u8).collect() };
             let mut ops = 0;
             for (request, size) in sizes.iter().enumerate() {
@@ -263,7 +262,7 @@ mod tests {
         }
 
         #[test]
-        fn order_is_kept_and_payloads_are_bounded_and_filled(
+        fn batches_are_ordered_bounded_and_full(
             sizes in proptest::collection::vec(0usize..300, 0..80),
         ) {
             const MAX: usize = 400;

@@ -1,31 +1,30 @@
-//! Exactly-once: for each client session the number of its last committed request and the reply to it
-//! (VR Revisited, section 4.1).
+//! The client table: each session's last committed request number and its result (VR Revisited, section 4.1).
 //!
-//! The table is part of the replicated state: it changes when an op is applied and at no other time, so all
-//! replicas hold the same table after the same op. In particular it never remembers a request that did not
-//! commit (B4); what a leader has in flight is its own business ([`crate::core::in_flight`]).
+//! The table is part of the replicated state. It changes only when an op is applied, so all replicas hold the
+//! same table after the same op. It never records an uncommitted request (B4); the leader tracks those in
+//! [`crate::core::in_flight`].
 //!
-//! **Bounded.** At `capacity` sessions the one whose last commit is longest ago makes room. That is decided
-//! by op order alone, so replicas evict alike. What a client sees: a session that was evicted is unknown,
-//! and a request of an unknown session other than its first is refused ([`Lookup::Unknown`]) because nobody
-//! can tell any more whether it was executed. A retry of request 1 is refused as long as the leader remembers the ID of
-//! the evicted session: for at least 7 times `capacity` further evictions, unless it has loaded a later snapshot.
-//! Long results have a budget of their own. Beyond it the oldest become empty, and their sessions stay.
+//! At `capacity`, the session with the oldest commit is evicted. This depends only on op order, so all
+//! replicas evict the same session. Later requests of an evicted session are rejected ([`Lookup::Unknown`]),
+//! because they may already have been executed. A retry of request 1 is rejected as long as the leader
+//! remembers the evicted ID: for at least 7 times `capacity` further evictions, unless it has loaded a later
+//! snapshot. Long results have a separate budget. Beyond it, the oldest results are emptied and their
+//! sessions stay.
 //!
 //! A session's last cancelled write (W3) has an entry of its own, under the complement of the session's ID and with [`READ`] set in
 //! its number. Releases without cancellation load and store it like any session.
 
 mod evicted;
-mod kept;
+mod stored_result;
 
-use crate::machine::ANSWER_BYTES_MAX;
+use crate::machine::RESPONSE_BYTES_MAX;
 use crate::wire::cancellation::Cancellation;
 use crate::wire::message::READ;
 use evicted::Evicted;
-use kept::Kept;
 use std::collections::HashMap;
+use stored_result::StoredResult;
 
-/// What the table says about a request.
+/// The result of looking up a request.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Lookup<'a> {
     /// The session was never seen or was evicted.
@@ -39,19 +38,19 @@ pub enum Lookup<'a> {
 }
 
 const NIL: u32 = u32::MAX;
-/// The budget for results above [`ANSWER_BYTES_MAX`].
+/// The budget for results above [`RESPONSE_BYTES_MAX`].
 const LONG_BYTES_MAX: usize = 64 << 20;
 
-/// What a result takes of that budget.
+/// Returns how much of that budget `result` uses.
 fn long_bytes(result: &[u8]) -> usize {
-    if result.len() > ANSWER_BYTES_MAX { result.len() } else { 0 }
+    if result.len() > RESPONSE_BYTES_MAX { result.len() } else { 0 }
 }
 
 #[derive(Clone, Debug)]
 struct Session {
     client: u64,
     request: u64,
-    result: Kept,
+    result: StoredResult,
     /// Neighbours in order of last commit.
     older: u32,
     newer: u32,
@@ -77,7 +76,7 @@ pub struct ClientTable {
 }
 
 impl ClientTable {
-    /// An empty table for at most `capacity` sessions; all replicas must use the same number.
+    /// Creates an empty table for at most `capacity` sessions. All replicas must use the same capacity.
     pub fn new(capacity: usize) -> Self {
         assert!(capacity > 0 && capacity < NIL as usize, "capacity of the client table");
         Self {
@@ -94,7 +93,7 @@ impl ClientTable {
         }
     }
 
-    /// What is known about a request. Changes nothing, whoever asks and however often.
+    /// Looks up a request without affecting the eviction order.
     pub fn lookup(&self, client: u64, request: u64) -> Lookup<'_> {
         let Some(&slot) = self.slots.get(&client) else { return Lookup::Unknown };
         let session = &self.sessions[slot as usize];
@@ -126,9 +125,8 @@ impl ClientTable {
         self.commit(!client, request | READ, |result| result.push(is_evicted.into()));
     }
 
-    /// Records that `request` commits now, with the result that `execute` appends to an empty buffer, and
-    /// returns that. `None` if this or a later request of the session has committed before: then nothing is
-    /// executed.
+    /// Commits `request` and returns the result that `execute` appends to an empty buffer. Returns `None`
+    /// without calling `execute` if this or a later request of the session has already committed.
     pub fn commit(&mut self, client: u64, request: u64, execute: impl FnOnce(&mut Vec<u8>)) -> Option<&[u8]> {
         let slot = match self.slots.get(&client) {
             Some(&slot) if request <= self.sessions[slot as usize].request => return None,
@@ -158,12 +156,12 @@ impl ClientTable {
         let session = &mut self.sessions[slot as usize];
         if let bytes @ 1.. = long_bytes(session.result.as_slice()) {
             self.long_bytes -= bytes;
-            session.result = Kept::EMPTY;
+            session.result = StoredResult::EMPTY;
         }
         self.trimmed_to = session.newer;
     }
 
-    /// A copy of the sessions, to be looked at elsewhere and later.
+    /// Returns a copy of the sessions for a snapshot.
     pub fn snapshot(&self) -> Sessions {
         Sessions { sessions: self.sessions.clone(), oldest: self.oldest }
     }
@@ -178,11 +176,17 @@ impl ClientTable {
         self.slots.is_empty()
     }
 
-    /// An unlinked slot for a new session: a fresh one, or at capacity that of the oldest.
+    /// Returns an unlinked slot for a new session, evicting the oldest session at capacity.
     fn admit(&mut self, client: u64) -> u32 {
         let slot = if self.sessions.len() < self.capacity {
             let slot = self.sessions.len() as u32;
-            self.sessions.push(Session { client, request: 0, result: Kept::EMPTY, older: NIL, newer: NIL });
+            self.sessions.push(Session {
+                client,
+                request: 0,
+                result: StoredResult::EMPTY,
+                older: NIL,
+                newer: NIL,
+            });
             slot
         } else {
             let slot = self.oldest;
@@ -222,7 +226,7 @@ impl ClientTable {
     }
 }
 
-/// The sessions of a table at one moment.
+/// A point-in-time copy of a table's sessions.
 #[derive(Clone, Debug)]
 pub struct Sessions {
     sessions: Vec<Session>,
@@ -230,8 +234,8 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// Session, last committed request and its result: in the order in which they would be evicted, which
-    /// is all that there is to know. Putting them into an empty table in this order gives the same table.
+    /// Iterates over `(client, request, result)` in eviction order. Committing them to an empty table in this
+    /// order reproduces the table.
     pub fn iter(&self) -> impl Iterator<Item = (u64, u64, &[u8])> {
         let mut next = self.oldest;
         std::iter::from_fn(move || {
@@ -246,14 +250,14 @@ impl Sessions {
         self.sessions.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no sessions.
     pub fn is_empty(&self) -> bool {
         self.sessions.is_empty()
     }
 }
 
 impl PartialEq for Sessions {
-    /// In which slots they are does not matter.
+    /// Ignores slot positions.
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
     }
@@ -266,21 +270,21 @@ mod tests {
 
     fn commit(table: &mut ClientTable, client: u64, request: u64) -> bool {
         let execute = |result: &mut Vec<u8>| {
-            assert!(result.is_empty(), "no result shines through from an earlier request");
+            assert!(result.is_empty(), "the buffer is cleared between requests");
             result.extend_from_slice(&request.to_le_bytes());
         };
         table.commit(client, request, execute).is_some()
     }
 
     #[test]
-    fn a_request_commits_once_and_its_result_is_kept() {
+    fn request_commits_once_and_result_is_cached() {
         let mut table = ClientTable::new(4);
         assert_eq!(table.lookup(7, 1), Lookup::Unknown);
         assert!(commit(&mut table, 7, 1));
         assert_eq!(table.lookup(7, 1), Lookup::Cached(&1u64.to_le_bytes()));
         assert!(!commit(&mut table, 7, 1));
         assert_eq!(table.lookup(7, 2), Lookup::New);
-        assert_eq!(table.lookup(7, 2), Lookup::New, "asking is not remembering (B4)");
+        assert_eq!(table.lookup(7, 2), Lookup::New, "a lookup records nothing (B4)");
         assert!(commit(&mut table, 7, 2));
         assert_eq!(table.lookup(7, 1), Lookup::Stale);
         assert!(!commit(&mut table, 7, 1));
@@ -288,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn the_session_that_committed_longest_ago_is_evicted() {
+    fn evicts_least_recently_committed_session() {
         let mut table = ClientTable::new(2);
         assert!(commit(&mut table, 1, 1));
         assert!(commit(&mut table, 2, 1));
@@ -301,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_long_results_are_dropped_and_their_sessions_stay() {
+    fn drops_oldest_long_results_but_keeps_sessions() {
         let (mut table, long) = (ClientTable::new(8), vec![7; LONG_BYTES_MAX / 3]);
         assert!(commit(&mut table, 9, 1));
         let mut write = |client, request| {
@@ -317,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_of_one_works() {
+    fn capacity_one() {
         let mut table = ClientTable::new(1);
         for client in 0..5 {
             assert!(commit(&mut table, client, 1));
@@ -327,9 +331,8 @@ mod tests {
     }
 
     proptest! {
-        /// The linked slots against a list that is searched: same answers, same evictions.
         #[test]
-        fn agrees_with_a_list(
+        fn matches_reference_model(
             capacity in 1usize..6,
             steps in proptest::collection::vec((0u64..8, 1u64..6), 0..200),
         ) {

@@ -1,10 +1,10 @@
-//! What a replica must be told; checked once, here.
+//! The configuration of the core, and its validation.
 
 use crate::core::batcher::Batching;
 use crate::core::large;
-use crate::core::past::Past;
+use crate::core::meta::ReplicaMeta;
 use crate::core::plant::Plants;
-use crate::wire::message::{PEER_MESSAGE_ROOM, TRAVEL_BYTES, part_bytes_max};
+use crate::wire::message::{COMMAND_OVERHEAD, PEER_MESSAGE_OVERHEAD, part_bytes_max};
 use electrode::abi;
 use electrode::types::{ReplicaId, ReplicaSet};
 use thiserror::Error;
@@ -22,25 +22,25 @@ const MS: u64 = 1_000_000;
 /// Configuration of a [`super::Replica`]. Times are in nanoseconds.
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
-    /// Own index.
+    /// This replica's ID.
     pub me: ReplicaId,
-    /// Number of members that vote.
+    /// Number of initial voters.
     pub members: usize,
-    /// Members behind these that only follow: they count for no quorum, and never lead.
+    /// Number of learners, whose IDs follow those of the voters.
     pub observers: usize,
-    /// Number of this life of the replica, from 1; must grow with each restart.
+    /// This process's incarnation. It must be non-zero and grow with each restart.
     pub incarnation: u32,
-    /// Incarnation in which the replica's memory begins: the first one that its data directory knows (D6).
+    /// The storage ID of the data directory (D6).
     pub born: u32,
-    /// Incarnation in which the memory of each member begins that was met (D6); 0, or too short: never met.
+    /// The storage ID of each peer, by index (D6). 0 or a missing element means that the peer is unknown.
     pub met: Vec<u32>,
-    /// What the data directory knows of its own lives and those of the others (D7).
-    pub past: Past,
-    /// Hash of what all members must agree on. `client_sessions_max` belongs to it.
+    /// The stored metadata, which includes the incarnation history (D7).
+    pub past: ReplicaMeta,
+    /// Hash of the settings that all members must agree on, including `client_sessions_max`.
     pub config_hash: u64,
     /// Largest payload of a datagram.
     pub payload_bytes_max: usize,
-    /// If it is more: so long may Prepares be, while every member says that they reach it.
+    /// A larger payload limit for Prepares, used while every member reports that its path MTU allows it.
     pub jumbo_bytes_max: usize,
     /// Requests that may be accepted and not yet committed; must be below the endpoint's quorum window (L1).
     pub window_ops: u64,
@@ -50,24 +50,23 @@ pub struct ReplicaConfig {
     pub pipeline_batches: usize,
     /// Client sessions that are remembered.
     pub client_sessions_max: usize,
-    /// Payload bytes of applied ops that are kept for members that do not acknowledge. Beyond that the
-    /// oldest are forgotten, and such a member gets a snapshot.
+    /// Payload bytes of applied ops retained for lagging members. A member that is further behind gets a snapshot.
     pub log_bytes_max: usize,
-    /// Silence after which an idle leader tells what it committed.
+    /// Idle time after which the leader broadcasts its commit number.
     pub commit_notice_delay_ns: u64,
-    /// Longest silence of a leader.
+    /// Heartbeat interval.
     pub heartbeat_ns: u64,
-    /// The shortest time without progress after which a member gets batches again (L6). A longer round trip raises it.
+    /// Minimum retransmission timeout (L6). A longer round trip raises it.
     pub resend_ns: u64,
-    /// Longest time between two resends to a silent member.
+    /// Maximum retransmission timeout.
     pub resend_max_ns: u64,
     /// Batches that the first timeout resends.
     pub resend_batches: usize,
-    /// Batches that probe a silent member.
+    /// Batches sent to probe an unresponsive member.
     pub probe_batches: usize,
-    /// Ops that a follower asks for at once, and most batches of an answer.
+    /// Ops that a follower requests at once, and the most batches in a response.
     pub repair_ops: u64,
-    /// Time after which a follower asks again for what is missing; doubles up to `resend_max_ns`.
+    /// Time after which a follower requests missing ops again; doubles up to `resend_max_ns`.
     pub repair_retry_ns: u64,
     /// The longest pause before the leader checks whether the window of a lagging member has room again.
     pub repair_quiet_ns: u64,
@@ -75,42 +74,43 @@ pub struct ReplicaConfig {
     pub hello_ns: u64,
     /// Longest interval between Hellos.
     pub hello_max_ns: u64,
-    /// Silence after which a follower suspects its leader; several heartbeats.
+    /// Election timeout: a follower suspects a leader that it has not heard for this long. Spans several heartbeats.
     pub leader_timeout_ns: u64,
-    /// L12: for so long after it heard its leader this replica votes for nobody else, whatever happens. 0: it promises nothing, and reads
-    /// at it and by its help take their round. The same for as long as it lives.
+    /// The lease grant (L12): after hearing its leader, this replica votes for no other leader for this long.
+    /// With 0, it grants no lease, and reads that depend on it need a round. Must not change during an
+    /// incarnation.
     pub vow_ns: u64,
-    /// The longest that anybody promises.
+    /// The longest lease grant of any member.
     pub vow_ns_max: u64,
-    /// Where this replica leads its kernel answers questions again (L14): what those are is noted.
+    /// Whether the leader records repeated queries for the kernel read cache (L14).
     pub kernel_answers: bool,
-    /// Its leader is told that Prepares may come in trains (F12).
+    /// Whether this replica advertises that it accepts Prepares in GSO batches (F12).
     pub takes_trains: bool,
-    /// As a follower it answers reads itself (L16).
+    /// Whether a follower serves quorum reads (L16).
     pub follower_reads: bool,
-    /// By how much the time may be late at which the kernel says that it heard a leader: its clock moves in steps.
+    /// Resolution of the coarse clock with which the kernel timestamps the leader's packets.
     pub clock_step_ns: u64,
-    /// How long a leader goes on without a quorum for anything that it sent.
+    /// Check-quorum timeout: a leader without a quorum steps down after this long.
     pub step_down_ns: u64,
     /// How long a view change may take before the next view is tried; doubles with each attempt, up to eightfold.
     pub view_change_timeout_ns: u64,
-    /// How long a group may take to form before it does without the leader of view 0.
+    /// How long a new group waits for the leader of view 0.
     pub formation_timeout_ns: u64,
-    /// D4: before this nothing is said of a recovery, for programs of the earlier life may still acknowledge.
+    /// The earliest time to start recovery. Until then, programs of the previous incarnation may still acknowledge (D4).
     pub recover_at_ns: u64,
-    /// How long too many members must be without memory before that counts as the end of the group.
+    /// How long too many members must lack a log before the state counts as lost.
     pub lost_after_ns: u64,
-    /// Mode `memory`: between two tries to write what a full disk does not take.
+    /// In `memory` mode, the retry interval for writes that fail on a full disk.
     pub save_again_ns: u64,
     /// Acks wait for the disk (mode `disk`).
     pub durable: bool,
-    /// `disk`: payload bytes in the stored log after which a snapshot takes their place.
+    /// In `disk` mode, the payload bytes in the stored log that trigger a snapshot.
     pub snapshot_bytes: u64,
-    /// Rules broken on purpose; none but in tests.
+    /// Planted bugs. Empty except in tests.
     pub plants: Plants,
-    /// How long a leader that knows a quorum waits for the other members before it opens without them.
+    /// How long the first leader, once it has a quorum, waits for the remaining members.
     pub formation_wait_ns: u64,
-    /// D6: a new group does not begin before all its members were there.
+    /// Whether a new group needs all its voters to start (D6).
     pub begins_with_all: bool,
 }
 
@@ -120,7 +120,7 @@ pub enum ReplicaConfigError {
     /// Too few or too many members.
     #[error("{0} members; a group has 1 to {max}", max = abi::MEMBERS_MAX)]
     Members(usize),
-    /// The own index is no member's.
+    /// This replica's ID is out of range.
     #[error("replica {me} is out of range for {members} members; indices start at 0")]
     Me {
         /// The index.
@@ -135,16 +135,16 @@ pub enum ReplicaConfigError {
         name: &'static str,
         /// Its value.
         value: u64,
-        /// Its least value.
+        /// The minimum.
         min: u64,
     },
 }
 
-/// Room for a command that can do something.
-const PAYLOAD_BYTES_MIN: usize = TRAVEL_BYTES + 70;
+/// The headers plus a minimal useful command.
+const PAYLOAD_BYTES_MIN: usize = COMMAND_OVERHEAD + 70;
 
 impl ReplicaConfig {
-    /// Defaults for a LAN.
+    /// Returns the defaults for a LAN.
     pub fn new(me: ReplicaId, members: usize, incarnation: u32, config_hash: u64) -> Self {
         Self {
             me,
@@ -153,9 +153,9 @@ impl ReplicaConfig {
             incarnation,
             born: incarnation,
             met: Vec::new(),
-            past: Past::default(),
+            past: ReplicaMeta::default(),
             config_hash,
-            // What fits over IPv6 as well, so that a group may mix both.
+            // Also fits over IPv6, so that a group may mix address families.
             payload_bytes_max: abi::PAYLOAD_BYTES_MAX - 20,
             jumbo_bytes_max: 0,
             window_ops: WINDOW_OPS,
@@ -195,33 +195,32 @@ impl ReplicaConfig {
         }
     }
 
-    /// Those that vote, and those that do not.
-    pub fn everybody(&self) -> usize {
+    /// Returns the number of voters and learners.
+    pub fn member_count(&self) -> usize {
         self.members + self.observers
     }
 
-    /// All but this replica.
+    /// Returns all members except this replica.
     pub fn others(&self) -> ReplicaSet {
-        ReplicaSet::all(self.everybody()).without(self.me)
+        ReplicaSet::all(self.member_count()).without(self.me)
     }
 
-    /// Whether a member has a vote.
+    /// Returns whether `member` is an initial voter.
     pub fn votes(&self, member: ReplicaId) -> bool {
         member.index() < self.members
     }
 
-    /// Members that make a quorum: any two share a member.
+    /// Returns the size of a majority of the initial voters.
     pub fn quorum(&self) -> usize {
         self.members / 2 + 1
     }
 
-    /// Answers to a Recovery that share a member with every quorum, the asker not counted (D4: f + 1).
+    /// Returns how many other voters must respond to a Recovery so that they intersect every quorum (D4: f + 1).
     pub fn recovery_quorum(&self) -> usize {
         self.members - self.quorum() + 1
     }
 
-    /// Time between two words of a replica that its leader is silent. A word counts for `leader_timeout_ns`, so
-    /// those of several replicas meet.
+    /// Returns the interval between pre-votes. Each is valid for `leader_timeout_ns`, so those of different replicas overlap.
     pub fn suspect_ns(&self) -> u64 {
         self.resend_ns.min(self.leader_timeout_ns / 4).max(1)
     }
@@ -233,15 +232,15 @@ impl ReplicaConfig {
 
     /// Bytes of a snapshot that fit a datagram.
     pub fn chunk_bytes(&self) -> usize {
-        self.payload_bytes_max - PEER_MESSAGE_ROOM
+        self.payload_bytes_max - PEER_MESSAGE_OVERHEAD
     }
 
-    /// Largest payload of a Prepare that is no jumbo frame: state transfer must be able to send it on.
+    /// Returns the largest Prepare payload without jumbo frames. It leaves room for the headers of state transfer.
     pub fn batch_bytes_max(&self) -> usize {
-        self.payload_bytes_max - PEER_MESSAGE_ROOM
+        self.payload_bytes_max - PEER_MESSAGE_OVERHEAD
     }
 
-    /// Longest command of one op, or part of a longer one; longest result in one datagram.
+    /// Returns the longest command or fragment in one op, which is also the longest result in one datagram.
     pub fn part_bytes_max(&self) -> usize {
         part_bytes_max(self.payload_bytes_max)
     }
@@ -251,9 +250,9 @@ impl ReplicaConfig {
         large::command_bytes_max(self.part_bytes_max(), self.window_ops)
     }
 
-    /// Refuses what cannot work.
+    /// Checks that all values are in range.
     pub fn validate(&self) -> Result<(), ReplicaConfigError> {
-        let members = self.everybody();
+        let members = self.member_count();
         if self.members == 0 || members > abi::MEMBERS_MAX {
             return Err(ReplicaConfigError::Members(members));
         }
@@ -293,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wrong_values_are_named() {
+    fn errors_name_invalid_field() {
         let good = ReplicaConfig::new(ReplicaId(0), 3, 1, 0);
         assert_eq!(good.validate(), Ok(()));
         let error = |change: fn(&mut ReplicaConfig)| {
@@ -311,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn two_quorums_share_a_member() {
+    fn quorums_intersect() {
         for members in 1..=32 {
             let quorum = ReplicaConfig::new(ReplicaId(0), members, 1, 0).quorum();
             assert!(2 * quorum > members && quorum <= members);

@@ -1,4 +1,4 @@
-//! What every component needs: the configuration, the time and the output queue.
+//! The context shared by all components: configuration, time and the output queue.
 
 use std::net::SocketAddr;
 
@@ -8,11 +8,11 @@ use electrode::types::{ReplicaId, ReplicaSet};
 use super::action::{Action, Warning};
 use super::arena::Arena;
 use super::config::ReplicaConfig;
-use super::news::News;
+use super::events::ReplicaEvent;
 use super::output::Output;
 use super::plant::Plant;
+use super::reply_counters::ReplyCounters;
 use super::status::Counters;
-use super::tally::Tally;
 use crate::machine::guarded;
 use crate::wire::peer::PeerMessage;
 
@@ -35,13 +35,13 @@ pub struct Context {
     /// A restarted replica takes part in no view until it has met all peers, or until this time (D7).
     pub awaits_peers_until: Option<u64>,
     /// The driver runs the state machine's jobs.
-    pub lends_jobs: bool,
+    pub external_jobs: bool,
     /// Inputs do not wait for a restore. The thread's timing then affects the outputs, which a simulation cannot have.
     pub polls_restores: bool,
     /// The latest failure of the state machine that the driver has not reported.
     pub failure: Option<String>,
     pub counters: Counters,
-    pub responses: Tally,
+    pub responses: ReplyCounters,
     /// Backs log entries and queued reads.
     pub payloads: Arena,
     pub output: Output,
@@ -50,7 +50,7 @@ pub struct Context {
 impl Context {
     pub fn new(now: u64, config: ReplicaConfig) -> Self {
         let (counters, responses, payloads, output) = Default::default();
-        let removed = config.past.places.removed().without(config.me);
+        let removed = config.past.addresses.removed().without(config.me);
         Self {
             start_id: config.past.starts.current(),
             admitted: ReplicaSet::EMPTY,
@@ -60,7 +60,7 @@ impl Context {
             removed,
             wall_clock_ms: 0,
             failure: None,
-            lends_jobs: false,
+            external_jobs: false,
             polls_restores: false,
             counters,
             responses,
@@ -79,8 +79,8 @@ impl Context {
         at != NEVER && at >= self.now.saturating_sub(window_ns)
     }
 
-    pub fn planted(&self, plant: Plant) -> bool {
-        self.config.plants.has(plant)
+    pub fn planted(&self, bug: Plant) -> bool {
+        self.config.plants.has(bug)
     }
 
     /// Counts an input that belongs to another view, role or incarnation.
@@ -92,7 +92,7 @@ impl Context {
         self.output.push(action);
     }
 
-    pub fn report(&mut self, event: News) {
+    pub fn report(&mut self, event: ReplicaEvent) {
         self.push(Action::Say(event));
     }
 
@@ -102,16 +102,16 @@ impl Context {
 
     /// Runs application code on a request that is not logged. A panic there must fail only that request.
     #[inline]
-    pub fn screen<T>(&mut self, inspect: impl FnOnce() -> T) -> Option<T> {
+    pub fn catch_panic<T>(&mut self, inspect: impl FnOnce() -> T) -> Option<T> {
         guarded(inspect)
             .map_err(|cause| self.failure = Some(format!("rejected a request, because {cause}")))
             .ok()
     }
 
     pub fn send(&mut self, to: ReplicaId, message: PeerMessage) {
-        let takes_part =
+        let participates =
             self.start_id == 0 || self.admitted.contains(to) && self.awaits_peers_until.is_none();
-        if !self.removed.contains(to) && (takes_part || message.view().is_none()) {
+        if !self.removed.contains(to) && (participates || message.view().is_none()) {
             self.push(Action::Send { to, message });
         }
     }

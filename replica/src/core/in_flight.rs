@@ -1,8 +1,7 @@
-//! What a leader has accepted and not yet committed, by client session.
+//! The requests that the leader has accepted but not yet committed, by client session.
 //!
-//! Kept apart from the client table on purpose: these requests may never commit, and a table that knew them
-//! would let a retry go unanswered for ever after a failed view change (B4). This map dies with the
-//! leadership; the table is replicated.
+//! They are not in the replicated client table because they may never commit. After a view change, such an
+//! entry would suppress the client's retries for ever (B4). This map is discarded when the leader steps down.
 
 use std::collections::hash_map::{Entry, HashMap};
 use std::net::SocketAddr;
@@ -13,16 +12,16 @@ struct Waiting {
     reply_to: SocketAddr,
 }
 
-/// What is in flight says about a request.
+/// How a request relates to its session's request in flight.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum InFlightLookup {
-    /// Nothing of this session is in flight.
+    /// The session has no request in flight.
     Absent,
-    /// An earlier request is; the client gave up on it.
+    /// An earlier request is in flight, which the client has abandoned.
     Newer,
-    /// This very request is. The reply will go to the address that asked last.
+    /// The same request is in flight. The reply goes to the address of the latest retry.
     Duplicate,
-    /// A later request is.
+    /// A later request is in flight.
     Stale,
 }
 
@@ -33,7 +32,7 @@ pub struct InFlight {
 }
 
 impl InFlight {
-    /// Classifies a request; a duplicate re-arms the reply with the address that it came from.
+    /// Classifies a request. A duplicate updates the reply address.
     pub fn lookup(&mut self, client: u64, request: u64, from: SocketAddr) -> InFlightLookup {
         let Some(waiting) = self.by_client.get_mut(&client) else { return InFlightLookup::Absent };
         match request.cmp(&waiting.request) {
@@ -46,8 +45,7 @@ impl InFlight {
         }
     }
 
-    /// Remembers an accepted request. It takes the place of an earlier one of its session: that one still
-    /// commits, and nobody waits for its reply.
+    /// Records an accepted request. It replaces the session's earlier request, which still commits but gets no reply.
     pub fn insert(&mut self, client: u64, request: u64, reply_to: SocketAddr) {
         self.by_client.insert(client, Waiting { request, reply_to });
     }
@@ -57,7 +55,7 @@ impl InFlight {
         self.by_client.get(&client).is_some_and(|waiting| waiting.request >= request)
     }
 
-    /// The request committed: where its reply goes, if anybody waits for it.
+    /// Removes a committed request, and returns its reply address if the client is still waiting.
     pub fn complete(&mut self, client: u64, request: u64) -> Option<SocketAddr> {
         match self.by_client.entry(client) {
             Entry::Occupied(waiting) if waiting.get().request == request => Some(waiting.remove().reply_to),
@@ -85,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reply_goes_to_whoever_asked_last() {
+    fn reply_goes_to_latest_address() {
         let mut in_flight = InFlight::default();
         assert_eq!(in_flight.lookup(1, 1, address(1)), InFlightLookup::Absent);
         in_flight.insert(1, 1, address(1));
@@ -96,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn an_abandoned_request_is_not_answered() {
+    fn abandoned_request_gets_no_reply() {
         let mut in_flight = InFlight::default();
         in_flight.insert(1, 1, address(1));
         assert_eq!(in_flight.lookup(1, 2, address(1)), InFlightLookup::Newer);

@@ -1,11 +1,10 @@
 //! The log in user space: batches in op order, contiguous.
 //!
 //! Batches keep the boundaries with which they were first sent, because a resend must be identical to the
-//! first send (L6), and the kernel's duplicate check (F8) relies on it. The prefix that nobody will ask for
-//! any more is forgotten, whole batches at a time.
+//! first send (L6), and the kernel's duplicate check (F8) relies on it. Compaction removes whole batches.
 
 use crate::wire::batch;
-use crate::wire::voters::Electorate;
+use crate::wire::voters::Voters;
 use bytes::Bytes;
 use electrode::types::{OpNumber, View};
 use std::collections::VecDeque;
@@ -43,27 +42,27 @@ pub struct Log {
     last_op: OpNumber,
     payload_bytes: usize,
     longest_payload_bytes: usize,
-    /// What ops that are still there say of who votes.
-    voter_changes: Vec<Electorate>,
+    /// The voter changes among the retained ops.
+    voter_changes: Vec<Voters>,
 }
 
 impl Log {
-    /// Last op; 0 if there never was one.
+    /// Returns the last op, or 0 if none was ever appended.
     pub fn last_op(&self) -> OpNumber {
         self.last_op
     }
 
-    /// Oldest op that is still there; the op after the last if none is.
+    /// Returns the oldest retained op, or the op after the last if the log is empty.
     pub fn first_op(&self) -> OpNumber {
         self.entries.front().map_or(self.last_op.next(), |entry| entry.first)
     }
 
-    /// Bytes of all payloads that are still there.
+    /// Returns the total size of the retained payloads.
     pub fn payload_bytes(&self) -> usize {
         self.payload_bytes
     }
 
-    /// Bytes of the longest payload that ever was here.
+    /// Returns the size of the longest payload, including compacted ones.
     pub(super) fn longest_payload_bytes(&self) -> usize {
         self.longest_payload_bytes
     }
@@ -73,7 +72,7 @@ impl Log {
         self.entries.len()
     }
 
-    /// Whether no batch is there (any more).
+    /// Returns whether no batch is retained.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -87,32 +86,32 @@ impl Log {
         self.payload_bytes += entry.payload.len();
         self.longest_payload_bytes = self.longest_payload_bytes.max(entry.payload.len());
         if let Some(voters) = batch::voters(&entry.payload) {
-            self.voter_changes.push(Electorate::new(entry.first, voters));
+            self.voter_changes.push(Voters::new(entry.first, voters));
         }
         self.entries.push_back(entry);
         Ok(())
     }
 
-    /// Who votes from the last op up to `op` on that says so.
-    pub fn electorate_at(&self, op: OpNumber) -> Option<Electorate> {
+    /// Returns the last retained voter change at or before `op`.
+    pub fn voters_at(&self, op: OpNumber) -> Option<Voters> {
         self.voter_changes.iter().rfind(|change| change.since <= op).copied()
     }
 
-    /// The batch that holds `op`.
+    /// Returns the batch that holds `op`.
     pub fn get(&self, op: OpNumber) -> Option<&LogEntry> {
         let entry = self.entries.get(self.index_of(op))?;
         (entry.first <= op).then_some(entry)
     }
 
-    /// The batch that holds `op` (or the oldest one, if `op` was forgotten) and all that follow.
+    /// Iterates from the batch that holds `op`, or from the oldest batch if `op` was compacted.
     pub fn entries_from(&self, op: OpNumber) -> impl Iterator<Item = &LogEntry> {
         self.entries.range(self.index_of(op)..)
     }
 
-    /// Index of the first batch that ends at or after `op`. It is looked for from the end: most ops that are asked for are recent, and
-    /// the rest of a long log is in no cache.
+    /// Returns the index of the first batch that ends at or after `op`. Searches near the end, because most
+    /// lookups are for recent ops and the rest of a long log is not in the CPU cache.
     fn index_of(&self, op: OpNumber) -> usize {
-        // Each batch has an op at least, so it is no further back than this; with batches of one op it is there.
+        // Each batch has at least one op, which gives a lower bound. It is exact for single-op batches.
         let behind = usize::try_from(self.last_op.0.saturating_sub(op.0)).unwrap_or(usize::MAX);
         let (mut low, mut high) =
             (self.entries.len().saturating_sub(behind.saturating_add(1)), self.entries.len());
@@ -126,12 +125,12 @@ impl Log {
         low
     }
 
-    /// Forgets all batches that end at or before `op`.
+    /// Removes all batches that end at or before `op`.
     pub fn truncate_prefix(&mut self, op: OpNumber) {
         self.drop_oldest(op, |_| true);
     }
 
-    /// Forgets all batches that end after `op`, where a batch ends.
+    /// Removes all batches after `op`, which must end a batch.
     pub fn truncate_suffix(&mut self, op: OpNumber) {
         while let Some(entry) = self.entries.back()
             && entry.last > op
@@ -144,12 +143,12 @@ impl Log {
         self.voter_changes.retain(|change| change.since <= op);
     }
 
-    /// Begins anew behind `op`: what came before is in a snapshot.
+    /// Empties the log, so that it continues after a snapshot at `op`.
     pub fn reset(&mut self, op: OpNumber) {
         *self = Self { last_op: op, ..Self::default() };
     }
 
-    /// Forgets the oldest batches until at most `payload_bytes_max` are left, but none that ends after `op`.
+    /// Removes the oldest batches until at most `payload_bytes_max` are left, but none that ends after `op`.
     pub fn shrink_to(&mut self, payload_bytes_max: usize, op: OpNumber) {
         self.drop_oldest(op, |bytes| bytes > payload_bytes_max);
     }
@@ -178,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_continues_the_log_is_appended() {
+    fn append_requires_contiguity() {
         let mut log = Log::default();
         assert!(log.append(batch(2, 2)).is_err(), "a gap");
         log.append(batch(1, 3)).unwrap();
@@ -191,12 +190,12 @@ mod tests {
     }
 
     #[test]
-    fn a_truncated_log_goes_on_where_it_ended() {
+    fn append_continues_after_compaction() {
         let mut log = Log::default();
         log.append(batch(1, 2)).unwrap();
         log.append(batch(3, 6)).unwrap();
         log.truncate_prefix(OpNumber(4));
-        assert_eq!(log.first_op(), OpNumber(3), "a batch is forgotten whole or not at all");
+        assert_eq!(log.first_op(), OpNumber(3), "a batch is removed whole or not at all");
         log.truncate_prefix(OpNumber(6));
         assert!(log.is_empty());
         assert_eq!((log.first_op(), log.last_op(), log.payload_bytes()), (OpNumber(7), OpNumber(6), 0));
@@ -206,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bound_on_bytes_spares_what_is_not_applied() {
+    fn shrink_keeps_unapplied_ops() {
         let mut log = Log::default();
         for op in 1..=10 {
             log.append(batch(op, op)).unwrap();
@@ -219,7 +218,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn lookup_agrees_with_a_search(sizes in proptest::collection::vec(1u64..5, 0..60), forget in 0u64..120) {
+        fn lookup_matches_linear_search(sizes in proptest::collection::vec(1u64..5, 0..60), compacted in 0u64..120) {
             let mut log = Log::default();
             let mut batches = Vec::new();
             for size in sizes {
@@ -227,8 +226,8 @@ mod tests {
                 batches.push(batch(first, first + size - 1));
                 log.append(batches.last().unwrap().clone()).unwrap();
             }
-            log.truncate_prefix(OpNumber(forget));
-            batches.retain(|batch| batch.last.0 > forget);
+            log.truncate_prefix(OpNumber(compacted));
+            batches.retain(|batch| batch.last.0 > compacted);
             prop_assert_eq!(log.payload_bytes(), batches.iter().map(|b| b.payload.len()).sum::<usize>());
             for op in (0..=log.last_op().0 + 2).map(OpNumber) {
                 let found = batches.iter().find(|batch| batch.first <= op && op <= batch.last);

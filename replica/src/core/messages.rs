@@ -7,7 +7,7 @@ use super::membership::Membership;
 use super::peers::{Greeting, Missing};
 use super::plant::Plant;
 use super::transfer::{Chunk, Donor, Download, Fetch, Restorer};
-use super::{Action, Context, Departure, Intent, Replica, Role, hang_timeout_ns};
+use super::{Action, Context, Intent, Replica, Role, ViewChangeReason, hang_timeout_ns};
 use crate::machine::StateMachine;
 use crate::wire::compat;
 use crate::wire::identity::{Expectation, KnownStart};
@@ -30,7 +30,7 @@ impl<M: StateMachine> Replica<M> {
             _ if message.view().is_some() && self.peers[from].incarnation() != Some(incarnation) => {
                 self.on_peer_message(now, from, incarnation, message)
             }
-            _ if message.is_of_its_moment() => self.ctx.ignore(),
+            _ if message.needs_replay_protection() => self.ctx.ignore(),
             _ => self.on_peer_message(now, from, incarnation, message),
         }
     }
@@ -42,7 +42,7 @@ impl<M: StateMachine> Replica<M> {
         let is_peer = peers.contains(from) && from != ctx.config.me && incarnation != 0;
         if !is_peer
             || state.role() == Role::Stopped
-            || handshake.is_out_of_turn(ctx, state, from, &message)
+            || handshake.violates_learner_role(ctx, state, from, &message)
             || !message.is_plausible(state.view())
         {
             return ctx.ignore();
@@ -66,7 +66,7 @@ impl<M: StateMachine> Replica<M> {
             storage_id,
             is_welcome,
         };
-        if compat::starts_legacy_handshake(&message, own, state.past().founding()) {
+        if compat::starts_legacy_handshake(&message, own, state.meta().cluster_id()) {
             peers[from].mark_legacy(incarnation);
         }
         let is_legacy =
@@ -98,16 +98,18 @@ impl<M: StateMachine> Replica<M> {
                 self.on_greeting(greeting(config_hash, born, true))
             }
             PeerMessage::Refused { reason, .. } => peers.on_refused(ctx, state, from, incarnation, reason),
-            PeerMessage::Met { life, in_view, held, .. } => {
+            PeerMessage::Met { life: known_incarnation, in_view, held, .. } => {
                 // A legacy peer knows nothing about later timelines.
-                if state.past().timeline.is_first() {
-                    let start = KnownStart { incarnation: life, ..Default::default() };
+                if state.meta().timeline.is_first() {
+                    let start = KnownStart { incarnation: known_incarnation, ..Default::default() };
                     self.check_rollback(Expectation { storage_id: 0, start, held, view: in_view });
                 }
-                self.ctx.send(from, PeerMessage::Remembers { life });
+                self.ctx.send(from, PeerMessage::Remembers { life: known_incarnation });
                 self.ctx.send_hello(from);
             }
-            PeerMessage::Remembers { life } => peers.on_remembers(ctx, state, from, incarnation, life),
+            PeerMessage::Remembers { life: known_incarnation } => {
+                peers.on_remembers(ctx, state, from, incarnation, known_incarnation)
+            }
             PeerMessage::Founding { number, answers, asks } => {
                 peers.on_cluster_id(from, incarnation, number, answers == own);
                 let from_leader = is_admitted && state.follows(from, state.view());
@@ -116,7 +118,7 @@ impl<M: StateMachine> Replica<M> {
                     ctx.send(
                         from,
                         PeerMessage::Founding {
-                            number: state.past().founding(),
+                            number: state.meta().cluster_id(),
                             answers: incarnation,
                             asks: false,
                         },
@@ -139,7 +141,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn on_hosts_changed(&mut self) {
         if self.state.is_leader() {
             self.time.report_wrong_clocks(&mut self.ctx, &mut self.peers, self.state.voters().voters());
-            self.fit_batches();
+            self.update_batch_limit();
         }
     }
 
@@ -183,7 +185,7 @@ impl<M: StateMachine> Replica<M> {
         let resumes = self.ctx.planted(Plant::P11) || self.ctx.planted(Plant::A17);
         if has_restarted && !resumes && self.state.follows(from, self.state.view()) {
             // A restarted leader never resumes its view (L11).
-            self.leave_for(self.state.next_view(), Departure::Restart);
+            self.leave_for(self.state.next_view(), ViewChangeReason::Restart);
         }
     }
 
@@ -223,12 +225,12 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::CheckState { op } if from_leader => _ = self.begin_state_check(op),
             PeerMessage::StateReport(report) => self.on_state_report(from, report),
             PeerMessage::Places { sum } => Membership::on_gossip(ctx, state, from, sum),
-            PeerMessage::Place(place) if state.learn_addresses(ctx, [&place]) => self.drop_removed(),
+            PeerMessage::Place(address) if state.learn_addresses(ctx, [&address]) => self.drop_removed(),
 
             PeerMessage::Suspect { view } => self.on_suspect(from, view),
             PeerMessage::StartViewChange { view } => self.on_start_view_change(from, view),
-            PeerMessage::DoViewChangeAmong { view, vote, who } => {
-                self.on_do_view_change(from, view, (vote, who))
+            PeerMessage::DoViewChangeAmong { view, vote, who: voters } => {
+                self.on_do_view_change(from, view, (vote, voters))
             }
             PeerMessage::Fetching { view } => self.on_fetching(from, view),
             PeerMessage::StartView { view, start } => self.on_start_view(from, view, start),

@@ -20,25 +20,26 @@ pub mod in_flight;
 pub mod large;
 pub mod log;
 pub mod plant;
+pub mod reply_counters;
 pub mod service;
 pub mod snapshot;
 pub mod stages;
 pub mod status;
-pub mod tally;
 
 mod action;
 mod admin;
 mod config;
 mod context;
+mod events;
 mod executor;
+mod fingerprints;
 pub(crate) mod identity;
 mod membership;
 mod messages;
-mod news;
+mod meta;
 mod normal;
 mod output;
-mod pace;
-mod past;
+mod pacer;
 mod peers;
 mod pipeline;
 mod pre_vote;
@@ -52,29 +53,31 @@ mod state;
 #[cfg(test)]
 pub(crate) mod tests;
 mod time;
-mod trail;
 mod transfer;
 mod view_change;
 
 pub use crate::wire::compat::{RECONFIGURABLE as CHANGEABLE, leader_of};
-pub(crate) use crate::wire::log_report::Survey;
+pub(crate) use crate::wire::log_report::LogReports;
 pub use crate::wire::log_report::{LogReport, LogState};
-pub use crate::wire::voters::Electorate;
+pub use crate::wire::voters::Voters;
 pub use action::{Action, BatchFlaw, Fatal, GateRole, Warning};
 pub use config::{CLIENT_SESSIONS_MAX, ReplicaConfig, ReplicaConfigError, WINDOW_OPS};
+pub use events::{EventFields, MachineCall, ReplicaEvent, ViewChangeReason};
 pub use executor::MachineLoad;
 pub(crate) use executor::{Job, PinnedState, hang_timeout_ns};
-pub use membership::{Obstacle, VoteChange, Waits};
-pub use news::{About, Departure, MachineCall, News};
-pub use past::{Past, is_replacement};
-pub use read::Asked;
-pub use start::{Memory, StartError};
+pub use membership::{ChangeProgress, ChangeRejection, WaitReason};
+pub use meta::{ReplicaMeta, is_replacement};
+pub use read::CacheFill;
+pub use start::{StartError, StoredState};
 
 use crate::machine::StateMachine;
 use context::{Context, NEVER};
 use peers::Peers;
 use roles::Intent;
 use state::{Role, State};
+
+#[doc(hidden)]
+pub use crate::compat::core::*;
 
 /// One member of the group.
 #[derive(Debug)]
@@ -89,7 +92,7 @@ pub struct Replica<M> {
     restorer: transfer::Restorer<M>,
 
     // A role change resets these (`Replica::enter`).
-    formation: start::Formation,
+    bootstrap: start::Bootstrap,
     leader: normal::Leader,
     follower: normal::Follower,
     recovery: recovery::Recovery,
@@ -109,15 +112,15 @@ pub struct Replica<M> {
     donor: transfer::Donor,
     snapshot_trigger: normal::SnapshotTrigger,
     quota: normal::Quota,
-    stages: stages::Stages,
-    alarm: normal::Alarm,
+    latencies: stages::Stages,
+    divergence: normal::Divergence,
     state_check: normal::StateCheck,
     /// Unusable snapshots in a row.
     bad_snapshots: u32,
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// The next thing to do, or `None` until the next input.
+    /// Returns the next action, or `None` until the next input.
     ///
     /// Queued requests become Prepares only when no other action is left, so a burst of requests shares a batch.
     pub fn next_action(&mut self) -> Option<Action> {
@@ -127,7 +130,7 @@ impl<M: StateMachine> Replica<M> {
             if self.state.is_leader() {
                 self.prepare_queued(time_ms);
                 if self.leadership_transfer.is_some() {
-                    self.start_own_transfer();
+                    self.start_internal_transfer();
                 }
             } else if self.state.is_follower() && !self.reads.quorum.is_idle() {
                 self.advance_quorum_reads();
@@ -150,13 +153,13 @@ impl<M: StateMachine> Replica<M> {
         self.ctx.output.pop_append()
     }
 
-    /// When [`Self::on_tick`] next has something to do.
+    /// Returns when [`Self::on_tick`] is next due.
     pub fn next_deadline(&self) -> Option<u64> {
         let fetch = self.fetch.as_ref().map_or(NEVER, transfer::Fetch::deadline);
         let role = match self.state.role() {
             Role::Stopped => return None,
             Role::Freezing => NEVER,
-            Role::Forming => self.pre_vote.deadline().min(self.formation.deadline()),
+            Role::Forming => self.pre_vote.deadline().min(self.bootstrap.deadline()),
             Role::Leader => self.leader.deadline().min(self.peers.resend_deadline()),
             Role::Follower => self
                 .follower
@@ -169,11 +172,11 @@ impl<M: StateMachine> Replica<M> {
         let role = self.ctx.awaits_peers_until.unwrap_or(role);
         let any_role =
             self.handshake.deadline().min(self.donor.deadline()).min(self.membership.deadline(&self.state));
-        let machine = if self.has_own_reads() { self.ctx.now } else { self.backlog.deadline() };
+        let machine = if self.has_inline_reads() { self.ctx.now } else { self.backlog.deadline() };
         Some(role.min(any_role).min(machine)).filter(|deadline| *deadline != NEVER)
     }
 
-    /// Time has passed. Calling it early or often does no harm.
+    /// Fires the timers that are due. Calling it early or often does no harm.
     pub fn on_tick(&mut self, now: u64) {
         self.ctx.advance(now);
         if self.state.role() == Role::Stopped {
@@ -182,7 +185,7 @@ impl<M: StateMachine> Replica<M> {
         self.handshake.tick(&mut self.ctx, &self.state, &self.peers);
         self.identity_tick();
         self.open_when_formed();
-        if self.has_own_reads() {
+        if self.has_inline_reads() {
             self.run_reads();
             self.answer_reads(self.state.applied(), None);
         }
@@ -225,7 +228,7 @@ impl<M: StateMachine> Replica<M> {
         }
         state.check_invariants();
         assert!(
-            self.ctx.lends_jobs || state.applied() == state.commit(),
+            self.ctx.external_jobs || state.applied() == state.commit(),
             "committed ops are applied at once"
         );
         assert_eq!(self.intent.is_some(), state.role() == Role::Freezing, "a freeze has an intent");
@@ -237,6 +240,6 @@ impl<M: StateMachine> Replica<M> {
             peers.others().iter().all(|peer| peers.acked(peer) <= state.last_op()),
             "acks are for logged ops"
         );
-        assert!(!state.past().forgot() || !state.is_normal(), "an incomplete log serves nobody (D7)");
+        assert!(!state.meta().needs_recovery() || !state.is_normal(), "an incomplete log serves nobody (D7)");
     }
 }

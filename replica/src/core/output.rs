@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_of_replies_ends_at_another_address_or_action() {
+    fn reply_run_ends_at_other_address_or_action() {
         let mut output = Output::default();
         for (port, text) in [(1, "a"), (1, "bb"), (1, "ccc"), (2, "d"), (0, ""), (2, "e")] {
             match port {

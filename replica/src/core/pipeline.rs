@@ -176,9 +176,9 @@ impl Pipeline {
         self.stalled_since = self.stalled_since.min(now);
     }
 
-    pub fn on_commit(&mut self, now: u64, commit: OpNumber, stages: &mut Stages) {
+    pub fn on_commit(&mut self, now: u64, commit: OpNumber, latencies: &mut Stages) {
         while let Some((_, sent_at)) = self.in_flight.front().filter(|(last, _)| *last <= commit) {
-            stages.committed.note(now - sent_at);
+            latencies.committed.record(now - sent_at);
             self.in_flight.pop_front();
         }
         self.stalled_since = if self.in_flight.is_empty() { NEVER } else { now };

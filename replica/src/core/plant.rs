@@ -1,34 +1,34 @@
-//! Rules broken on purpose, by name: the simulation must notice each of them.
+//! Planted bugs: deliberate violations of the safety rules, each of which a test must catch.
 //!
-//! Names and meaning are those of the tables in `paper-notes/rules.md`. What is planted where: the kernel
-//! programs' in [`electrode::model::Plants`], the endpoint's in its own switches, the machine's (programs that
-//! outlive their process) in the simulation, the replica's in [`crate::core`].
+//! The names are those in `paper-notes/rules.md`. Bugs of the kernel programs are implemented in
+//! [`electrode::model::Plants`], those of the endpoint in its own switches, those of the host (programs that
+//! outlive their process) in the simulator, and those of the protocol in [`crate::core`].
 
 use std::fmt;
 use std::str::FromStr;
 
 macro_rules! plants {
     ($($name:ident, $rule:literal, $text:literal;)*) => {
-        /// One broken rule.
+        /// A planted bug.
         #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         #[repr(u8)]
         pub enum Plant { $(#[doc = $text] $name,)* }
 
         impl Plant {
-            /// All of them.
+            /// All planted bugs.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
-            /// Its name on the command line.
+            /// Returns the name used on the command line.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$name => stringify!($name),)* }
             }
 
-            /// The rule that it breaks.
+            /// Returns the ID of the rule that the bug violates.
             pub fn rule(self) -> &'static str {
                 match self { $(Self::$name => $rule,)* }
             }
 
-            /// What is broken.
+            /// Returns a description of the bug.
             pub fn describe(self) -> &'static str {
                 match self { $(Self::$name => $text,)* }
             }
@@ -91,7 +91,7 @@ plants! {
     V2, "M3", "scenario only: a leadership transfer picks its target by old acknowledgements";
     T1, "L15", "a new leader stamps writes with the time of the last batch, however old";
     T2, "L17", "only client traffic reclaims expired keys";
-    V3, "M9", "in a story only: a voter is removed for good without being demoted first";
+    V3, "M9", "scenario only: a voter is removed for good without being demoted first";
     J1, "L18", "unit test only: the leader announces commits that it has not applied";
     J2, "L18", "unit test only: a lease starts before the inherited ops are applied";
     W1, "W1", "unit test only: an ordered write is admitted before its predecessor";
@@ -112,12 +112,12 @@ plants! {
 }
 
 impl Plant {
-    /// Whether it takes faults that last longer than those of a seed, or that no seed draws.
-    pub fn needs_story(self) -> bool {
+    /// Returns whether the bug needs a scripted scenario, because random runs do not generate its faults.
+    pub fn needs_scenario(self) -> bool {
         matches!(self, Self::S1 | Self::S2 | Self::S3 | Self::S4 | Self::S5 | Self::V1 | Self::V2 | Self::V3)
     }
 
-    /// Whether it concerns writers, backups, or state machines that are slow or on disk, which no seed draws.
+    /// Returns whether the bug concerns writers, backups, or slow or on-disk state machines, which random runs do not cover.
     pub fn needs_unit_test(self) -> bool {
         matches!(
             self,
@@ -140,8 +140,7 @@ impl Plant {
         self.name().starts_with('O')
     }
 
-    /// Whether it is in the model of the kernel's side or in how that outlives its process, and not in what ships:
-    /// the bytecode is without it.
+    /// Returns whether the bug exists only in the model of the kernel programs and their lifetime, and not in the real bytecode.
     pub fn is_modelled(self) -> bool {
         use Plant::{A1, A2, A3, A7, A8, A11, A17, P1, P8, P9, P10, P12, P13, P14, P22};
         matches!(self, A1 | A2 | A3 | A7 | A8 | A11 | A17 | P1 | P8 | P9 | P10 | P12 | P13 | P14 | P22)
@@ -154,7 +153,7 @@ impl fmt::Display for Plant {
     }
 }
 
-/// A name that is none.
+/// The error for an unknown bug name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown planted bug `{0}`")]
 pub struct UnknownPlant(pub String);
@@ -163,37 +162,37 @@ impl FromStr for Plant {
     type Err = UnknownPlant;
 
     fn from_str(name: &str) -> Result<Self, UnknownPlant> {
-        let found = Self::ALL.iter().find(|plant| plant.name().eq_ignore_ascii_case(name));
+        let found = Self::ALL.iter().find(|bug| bug.name().eq_ignore_ascii_case(name));
         found.copied().ok_or_else(|| UnknownPlant(name.to_owned()))
     }
 }
 
-/// A set of broken rules; empty everywhere but in tests and `simulate --plant`.
+/// A set of planted bugs. Empty except in tests and `simulate --plant`.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Plants(u128);
 
 const _: () = assert!(Plant::ALL.len() <= 128);
 
 impl Plants {
-    /// No rule is broken.
+    /// The empty set.
     pub const NONE: Self = Self(0);
 
-    /// This set and one more.
+    /// Returns the set with one bug added.
     #[must_use]
-    pub const fn with(self, plant: Plant) -> Self {
-        Self(self.0 | 1 << plant as u8)
+    pub const fn with(self, bug: Plant) -> Self {
+        Self(self.0 | 1 << bug as u8)
     }
 
     /// Whether this bug is planted. Always `false` outside tests, unless feature `simulation` is enabled.
     /// `paxos-demo` enables it, but plants bugs only in its simulator.
-    pub const fn has(self, plant: Plant) -> bool {
-        cfg!(any(test, feature = "simulation")) && self.0 >> (plant as u8) & 1 == 1
+    pub const fn has(self, bug: Plant) -> bool {
+        cfg!(any(test, feature = "simulation")) && self.0 >> (bug as u8) & 1 == 1
     }
 }
 
 impl From<Plant> for Plants {
-    fn from(plant: Plant) -> Self {
-        Self::NONE.with(plant)
+    fn from(bug: Plant) -> Self {
+        Self::NONE.with(bug)
     }
 }
 
@@ -202,11 +201,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_round_trip_and_sets_hold_what_was_put_in() {
-        for plant in Plant::ALL {
-            assert_eq!(plant.name().to_lowercase().parse(), Ok(*plant));
-            let one = Plants::from(*plant);
-            assert_eq!(Plant::ALL.iter().filter(|p| one.has(**p)).collect::<Vec<_>>(), [plant]);
+    fn names_and_sets_round_trip() {
+        for bug in Plant::ALL {
+            assert_eq!(bug.name().to_lowercase().parse(), Ok(*bug));
+            let set = Plants::from(*bug);
+            assert_eq!(Plant::ALL.iter().filter(|p| set.has(**p)).collect::<Vec<_>>(), [bug]);
         }
         assert_eq!(Plant::ALL.len(), 72);
         assert!("A10".parse::<Plant>().is_err());

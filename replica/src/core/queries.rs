@@ -7,15 +7,15 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use super::batcher::Batching;
 use super::log::Log;
 use super::peers::UNBOUNDED;
+use super::reply_counters::ReplyCounters;
 use super::service::Service;
 use super::stages::Stages;
 use super::status::{RoleName, Status, Transfer};
-use super::tally::Tally;
 use super::transfer::Download;
-use super::{Electorate, MachineLoad, Replica, ReplicaConfig, Role};
+use super::{MachineLoad, Replica, ReplicaConfig, Role, Voters};
 use crate::machine::StateMachine;
-use crate::wire::message::PEER_MESSAGE_ROOM;
-use crate::wire::place::Places;
+use crate::wire::address::MemberAddresses;
+use crate::wire::message::PEER_MESSAGE_OVERHEAD;
 
 impl<M: StateMachine> Replica<M> {
     /// The configuration.
@@ -39,7 +39,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Whether this replica leads or follows.
-    pub fn is_led(&self) -> bool {
+    pub fn is_normal(&self) -> bool {
         self.state.is_normal()
     }
 
@@ -68,7 +68,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// The ID of the timeline, and what is known about its log.
     pub(crate) fn history(&self) -> (u64, &crate::wire::history::History) {
-        (self.state.past().timeline.id, self.state.history())
+        (self.state.meta().timeline.id, self.state.history())
     }
 
     /// The log.
@@ -121,18 +121,18 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// The current voters.
-    pub fn electorate(&self) -> Electorate {
+    pub fn voters(&self) -> Voters {
         self.state.voters()
     }
 
     /// The voters whose acks count for `op` (M1).
-    pub fn electorate_at(&self, op: OpNumber) -> Electorate {
+    pub fn voters_at(&self, op: OpNumber) -> Voters {
         self.state.voters_at(op)
     }
 
     /// The member addresses that the log has set.
-    pub fn places(&self) -> &Places {
-        &self.state.past().places
+    pub fn addresses(&self) -> &MemberAddresses {
+        &self.state.meta().addresses
     }
 
     /// The other members, except those that were removed for good.
@@ -146,7 +146,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Whether a member was reported as unreachable.
-    pub fn is_silent(&self, member: ReplicaId) -> bool {
+    pub fn is_unreachable(&self, member: ReplicaId) -> bool {
         self.peers[member].is_unreachable()
     }
 
@@ -168,7 +168,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Whether Prepares may be sent in GSO batches. Without batching each is its own packet, as in the paper.
-    pub fn sends_trains(&self) -> bool {
+    pub fn sends_gso(&self) -> bool {
         let accepts = |member| !self.peers[member].is_admitted() || self.peers[member].accepts_gso();
         self.state.is_leader()
             && self.ctx.config.batching == Batching::Auto
@@ -182,7 +182,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// The longest payload that this member may have to send to another.
     pub(crate) fn datagram_bytes_max(&self) -> usize {
-        let logged = self.state.log().longest_payload_bytes() + PEER_MESSAGE_ROOM;
+        let logged = self.state.log().longest_payload_bytes() + PEER_MESSAGE_OVERHEAD;
         logged.max(self.ctx.config.payload_bytes_max).max(self.ctx.config.jumbo_bytes_max)
     }
 
@@ -195,7 +195,7 @@ impl<M: StateMachine> Replica<M> {
         self.follower.download().or_else(|| self.fetch.as_ref()?.download())
     }
 
-    pub(crate) fn fetchers(&self) -> impl Iterator<Item = (ReplicaId, OpNumber)> {
+    pub(crate) fn snapshot_receivers(&self) -> impl Iterator<Item = (ReplicaId, OpNumber)> {
         self.donor.receivers()
     }
 
@@ -205,16 +205,16 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Counts of the replies to clients.
-    pub fn answers(&self) -> &Tally {
+    pub fn reply_counters(&self) -> &ReplyCounters {
         &self.ctx.responses
     }
 
     /// Latency histograms of the batches that this replica ordered.
-    pub fn stages(&self) -> &Stages {
-        &self.stages
+    pub fn latencies(&self) -> &Stages {
+        &self.latencies
     }
 
-    /// The replica's state in numbers.
+    /// Returns the replica's status.
     pub fn status(&self) -> Status {
         let (voters, summary) = (self.state.voters(), self.executor.summary());
         Status {
@@ -236,7 +236,7 @@ impl<M: StateMachine> Replica<M> {
             state_bytes_max: self.state_bytes_max(),
             refused_writes: self.quota.refused_writes,
             client_sessions: summary.client_sessions,
-            diverged: self.alarm.since(),
+            diverged: self.divergence.since(),
             transfer: self.transfer(),
             counters: self.ctx.counters,
         }

@@ -14,7 +14,9 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
 use super::plant::Plant;
 use super::transfer::Fetch;
-use super::{Departure, Fatal, LogReport, LogState, NEVER, News, Past, Replica, Role, Survey};
+use super::{
+    Fatal, LogReport, LogReports, LogState, NEVER, Replica, ReplicaEvent, ReplicaMeta, Role, ViewChangeReason,
+};
 use crate::machine::StateMachine;
 use crate::wire::peer::{PeerMessage, ViewStart};
 
@@ -24,8 +26,8 @@ pub struct Recovery {
     round: Round,
     /// Since when no member has been able to help.
     stuck_since: Option<u64>,
-    /// What the operator was last told that the group waits for.
-    reported: Option<News>,
+    /// The last reported reason why the group waits.
+    reported: Option<ReplicaEvent>,
     /// The view whose log is being fetched.
     target: Option<(View, ViewStart)>,
     /// The fetch of an attempt that timed out, so that a pause does not lose its progress.
@@ -35,12 +37,12 @@ pub struct Recovery {
     timeout_at: u64,
 }
 
-/// What the members that cannot help have said since the last request.
+/// The responses, since the last request, of members that cannot serve a recovery.
 #[derive(Debug, Default)]
 struct Round {
     recovering: ReplicaSet,
     changing_view: ReplicaSet,
-    logs: Survey,
+    logs: LogReports,
 }
 
 impl Recovery {
@@ -57,7 +59,8 @@ impl Recovery {
     }
 
     pub fn on_role(&mut self, member: ReplicaId, role: Role) {
-        let update = |set: ReplicaSet, of| if role == of { set.with(member) } else { set.without(member) };
+        let update =
+            |set: ReplicaSet, expected| if role == expected { set.with(member) } else { set.without(member) };
         self.round.recovering = update(self.round.recovering, Role::Recovering);
         self.round.changing_view = update(self.round.changing_view, Role::ViewChange);
     }
@@ -98,7 +101,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// A member that was in `view` asks for help.
+    /// Handles the Recovery request of a member that was in `view`.
     pub(super) fn on_recovery(&mut self, from: ReplicaId, nonce: u64, view: View) {
         self.on_member_left(from, view.next());
         // A replica that is about to join a view stays silent, because it can help soon.
@@ -125,7 +128,7 @@ impl<M: StateMachine> Replica<M> {
             // The member cannot recover below its view, nor in a view that it led (D4).
             _ if is_leader || is_ahead => {
                 let view = state.view_from(state.view().next().max(view), Some(from));
-                self.leave_for(view, Departure::Restart);
+                self.leave_for(view, ViewChangeReason::Restart);
             }
             _ => {
                 if state.view_version().has_dynamic_voters() {
@@ -176,14 +179,14 @@ impl<M: StateMachine> Replica<M> {
         }
         self.ctx.counters.recoveries += 1;
         self.mark_log_intact();
-        self.ctx.report(News::Recovered { op: self.state.last_op() });
+        self.ctx.report(ReplicaEvent::Recovered { op: self.state.last_op() });
         self.open_gate();
         self.on_commit(view, start.commit);
     }
 
     fn mark_log_intact(&mut self) {
-        if self.state.past().forgot() {
-            self.state.update_past(&mut self.ctx, Past::mark_intact);
+        if self.state.meta().needs_recovery() {
+            self.state.update_meta(&mut self.ctx, ReplicaMeta::mark_intact);
             // The peers store this start now (D9).
             self.peers.others().iter().for_each(|to| self.send_identity(to));
         }
@@ -216,10 +219,10 @@ impl<M: StateMachine> Replica<M> {
         let voters = self.state.voters();
         let (members, lost) = (voters.size(), voters.count(round.recovering.with(self.ctx.config.me).iter()));
         // A new view needs a quorum with state. Half of an even group is enough only if its view is still running.
-        let helpers = members - lost;
+        let survivors = members - lost;
         let may_be_running =
-            helpers >= voters.recovery_quorum() && helpers > voters.count(round.changing_view.iter());
-        if self.recovery.track(self.ctx.now, helpers < voters.quorum() && !may_be_running)
+            survivors >= voters.recovery_quorum() && survivors > voters.count(round.changing_view.iter());
+        if self.recovery.track(self.ctx.now, survivors < voters.quorum() && !may_be_running)
             >= Some(self.ctx.config.lost_after_ns)
         {
             self.state.stop(&mut self.ctx, Fatal::StateLost { lost, members });
@@ -237,10 +240,10 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Resumes voting if it is this replica's turn. Otherwise returns what the group waits for, if anything.
-    fn try_resume(&mut self, round: Round) -> Option<News> {
+    fn try_resume(&mut self, round: Round) -> Option<ReplicaEvent> {
         let (me, own, mut logs) = (self.ctx.config.me, self.log_report(), round.logs);
         logs.add(me, own);
-        let voters = logs.voters().difference(self.state.past().fenced());
+        let voters = logs.voters().difference(self.state.meta().fenced());
         // A member in a view change has an intact log, although older versions send no report.
         let others = voters.difference(logs.intact()).difference(round.changing_view);
         if logs.is_quorum(voters.difference(others)) {
@@ -248,11 +251,11 @@ impl<M: StateMachine> Replica<M> {
         }
         let missing = others.difference(logs.reported());
         if !missing.is_empty() && !self.ctx.planted(Plant::S5) {
-            return Some(News::AwaitsLogs { members: missing });
+            return Some(ReplicaEvent::AwaitsLogs { members: missing });
         }
         let (next, log) = logs.best(others)?;
         if log.state == LogState::Incomplete {
-            return Some(News::AwaitsOperator { members: others });
+            return Some(ReplicaEvent::AwaitsOperator { members: others });
         }
         // A restart derives the lease grant from the last normal view, so that changes only after the grant has expired (L12).
         if next == me && self.grant.has_expired(&self.ctx) {
@@ -264,7 +267,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Votes with the log as it is.
     pub(super) fn resume_voting(&mut self, own: LogReport) {
-        self.ctx.report(News::ResumesVoting { view: own.view, op: own.last_op });
+        self.ctx.report(ReplicaEvent::ResumesVoting { view: own.view, op: own.last_op });
         self.state.set_last_normal_view(own.view);
         self.state.save_views(&mut self.ctx);
         self.mark_log_intact();
@@ -272,7 +275,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(crate) fn log_report(&self) -> LogReport {
-        let (state, last_op) = (self.state.past().log_state(), self.state.last_op());
+        let (state, last_op) = (self.state.meta().log_state(), self.state.last_op());
         // A damaged log may have lost the start of its last normal view. Its last entry shows which view it still belongs to.
         let view = match self.state.log().get(last_op) {
             Some(entry) if state != LogState::Intact => entry.view,

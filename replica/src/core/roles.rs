@@ -12,7 +12,7 @@ use super::plant::Plant;
 use super::service::Service;
 use super::snapshot::Staging;
 use super::transfer::{Fetched, IncomingSnapshot};
-use super::{Action, Departure, Fatal, GateRole, News, Replica, Role, StartError};
+use super::{Action, Fatal, GateRole, Replica, ReplicaEvent, Role, StartError, ViewChangeReason};
 use crate::machine::StateMachine;
 use crate::wire::compat;
 use crate::wire::peer::{PeerMessage, ViewStart};
@@ -25,7 +25,7 @@ const SNAPSHOT_TRIES: u32 = 3;
 pub enum Intent {
     ChangeView {
         view: View,
-        why: Departure,
+        reason: ViewChangeReason,
     },
     /// Join a view that has started.
     EnterView {
@@ -61,12 +61,12 @@ impl<M: StateMachine> Replica<M> {
         self.peers.reset_activity(ctx, state);
         (self.leader, self.follower, self.pipeline) =
             (Leader::new(ctx, state), Follower::new(ctx), Pipeline::new(ctx));
-        (self.reads, self.deferred, self.fetch, self.recovery, self.formation) = Default::default();
+        (self.reads, self.deferred, self.fetch, self.recovery, self.bootstrap) = Default::default();
         self.sessions.reset(ctx, state);
         self.executor.pin_at = None;
         self.time.reset();
         self.membership.reset(ctx.now);
-        self.fit_batches();
+        self.update_batch_limit();
     }
 
     /// Moves to a view behind a frozen gate.
@@ -80,8 +80,8 @@ impl<M: StateMachine> Replica<M> {
         self.state.set_view(view);
     }
 
-    pub(super) fn leave_for(&mut self, view: View, why: Departure) {
-        self.freeze_for(Intent::ChangeView { view, why });
+    pub(super) fn leave_for(&mut self, view: View, reason: ViewChangeReason) {
+        self.freeze_for(Intent::ChangeView { view, reason });
     }
 
     /// Carries out `intent`, after freezing the gate if it is open.
@@ -101,7 +101,7 @@ impl<M: StateMachine> Replica<M> {
                 self.ctx.ignore()
             }
             Role::Stopped => self.ctx.ignore(),
-            _ => self.carry_out(intent),
+            _ => self.execute_intent(intent),
         }
     }
 
@@ -112,22 +112,22 @@ impl<M: StateMachine> Replica<M> {
         if !self.state.is_own_view() {
             self.grant.on_frozen(&self.ctx, self.state.view(), self.pre_vote.heard_at().max(last_leader_ns));
         }
-        if let Intent::ChangeView { why, .. } = intent {
-            if why == Departure::Silence
+        if let Intent::ChangeView { reason, .. } = intent {
+            if reason == ViewChangeReason::Silence
                 && last_leader_ns.saturating_add(self.ctx.config.leader_timeout_ns) > self.ctx.now
             {
                 // The kernel heard the leader during the freeze (U9).
                 return self.open_gate();
             }
-            self.ctx.report(News::Leaves { view: self.state.view(), why });
+            self.ctx.report(ReplicaEvent::Leaves { view: self.state.view(), why: reason });
         }
-        self.carry_out(intent);
+        self.execute_intent(intent);
     }
 
-    fn carry_out(&mut self, intent: Intent) {
+    fn execute_intent(&mut self, intent: Intent) {
         match intent {
-            Intent::ChangeView { view, why } => {
-                if why == Departure::Handover {
+            Intent::ChangeView { view, reason } => {
+                if reason == ViewChangeReason::Handover {
                     // This lets all members sync at the same time. It is not a vote, and this replica never leads the old view again (L11).
                     self.ctx.broadcast(&PeerMessage::StartViewChange { view });
                 }
@@ -146,13 +146,13 @@ impl<M: StateMachine> Replica<M> {
     /// Starts normal operation on the current view's log.
     pub(super) fn open_gate(&mut self) {
         if self.state.role() == Role::Forming {
-            // From here on there is something to remember (D3).
+            // From here on, the replica makes promises that must survive a restart (D3).
             self.state.save_views(&mut self.ctx);
         }
         let (view, leader) = (self.state.view(), self.state.leader());
         let (role, gate, event) = match self.state.is_own_view() {
-            true => (Role::Leader, GateRole::Lead, News::Leads { view }),
-            false => (Role::Follower, GateRole::Follow, News::Follows { view, leader }),
+            true => (Role::Leader, GateRole::Lead, ReplicaEvent::Leads { view }),
+            false => (Role::Follower, GateRole::Follow, ReplicaEvent::Follows { view, leader }),
         };
         self.enter(role);
         self.grant = Default::default();
@@ -211,7 +211,7 @@ impl<M: StateMachine> Replica<M> {
                 if let Some(lost) =
                     self.state.log().entries_from(keep.next()).find(|old| new.next() != Some(&old.payload))
                 {
-                    self.ctx.report(News::GivesUp { first: lost.first });
+                    self.ctx.report(ReplicaEvent::GivesUp { first: lost.first });
                 }
                 self.state.truncate(keep)
             }
@@ -242,7 +242,7 @@ impl<M: StateMachine> Replica<M> {
     /// Replaces the state machine and the log with a stored snapshot.
     pub(super) fn restore(&mut self, op: OpNumber, bytes: &Bytes) -> Result<(), StartError> {
         let (service, restored) =
-            Service::restore_into(self.restorer.machines.make(), bytes, self.ctx.config.client_sessions_max)?;
+            Service::restore_into(self.restorer.factory.make(), bytes, self.ctx.config.client_sessions_max)?;
         if restored != op {
             return Err(StartError::Misnamed(restored));
         }
@@ -251,7 +251,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(super) fn replace_service(&mut self, op: OpNumber, service: Service<M>) {
-        (self.alarm, self.bad_snapshots) = Default::default();
+        (self.divergence, self.bad_snapshots) = Default::default();
         self.state.restore(op);
         self.executor.replace(&self.ctx, &self.state, service);
         self.adopt_membership();

@@ -1,20 +1,21 @@
-//! Everything that applying the log changes: the machine, the client table, a command of which more parts are to
-//! come, and the history hash. Replicas that applied the same ops hold equal services; a [`Snapshot`] is a copy of one.
+//! The replicated state: the state machine, the client table, any incomplete fragmented command, and the history hash.
+//!
+//! Replicas that applied the same ops hold equal services. A [`Snapshot`] is a copy of one.
 
 use crate::core::client_table::{ClientTable, Lookup};
+use crate::core::fingerprints::Fingerprints;
 use crate::core::large::Partial;
 use crate::core::snapshot::{self, Restored, Snapshot, SnapshotError};
-use crate::core::trail::Trail;
 use crate::digest::{Chain, Digest};
 use crate::machine::{
-    ANSWER_BYTES_MAX, At, Changes, Ground, Halt, Image, LONG_ANSWER_BYTES_MAX, StateMachine, begin_op,
-    guarded,
+    At, CacheKey, Halt, Image, Invalidations, LARGE_RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX, StateMachine,
+    begin_op, guarded,
 };
 use crate::on_disk::{MachineError, OnDisk};
+use crate::wire::address::MemberAddresses;
 use crate::wire::batch::BatchEntry;
 use crate::wire::cancellation::Cancellation;
-use crate::wire::place::Places;
-use crate::wire::voters::Electorate;
+use crate::wire::voters::Voters;
 use electrode::types::OpNumber;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -26,54 +27,55 @@ pub struct Service<M> {
     clients: ClientTable,
     partial: Partial,
     history: Chain,
-    trail: Trail,
-    /// Who votes, if an op ever said so.
-    voters: Option<Electorate>,
-    places: Places,
-    /// What was changed, where somebody wants to know.
-    changes: Option<Changes>,
+    fingerprints: Fingerprints,
+    /// The last applied voter change.
+    voters: Option<Voters>,
+    addresses: MemberAddresses,
+    /// Pending cache invalidations; `None` while they are not tracked.
+    invalidations: Option<Invalidations>,
 }
 
 impl<M: StateMachine + Default> Service<M> {
-    /// The state before op 1.
+    /// Creates the initial state with a default state machine.
     pub fn new(client_sessions_max: usize) -> Self {
         Self::of(M::default(), client_sessions_max)
     }
 
-    /// [`Self::restore_into`] a machine as it is by default.
+    /// Like [`Self::restore_into`], with a default state machine.
     pub fn restore(bytes: &[u8], client_sessions_max: usize) -> Result<(Self, OpNumber), SnapshotError> {
         Self::restore_into(M::default(), bytes, client_sessions_max)
     }
 }
 
 impl<M: StateMachine> Service<M> {
-    /// The state before op 1, of a machine as it is then.
+    /// Creates the initial state from `machine`.
     pub fn of(machine: M, client_sessions_max: usize) -> Self {
         let history = Chain::default();
         Self {
-            trail: Trail::new(OpNumber(0), fingerprint(history, &machine)),
+            fingerprints: Fingerprints::new(OpNumber(0), fingerprint(history, &machine)),
             machine,
             clock_ms: 0,
             clients: ClientTable::new(client_sessions_max),
             partial: Partial::default(),
             history,
             voters: None,
-            places: Places::default(),
-            changes: None,
+            addresses: MemberAddresses::default(),
+            invalidations: None,
         }
     }
 
-    /// [`Self::execute`] on a machine that reads every command.
+    /// Like [`Self::execute`], for a state machine that never halts.
     ///
     /// # Panics
-    /// If it does not.
+    /// If the state machine halts.
     pub fn apply(&mut self, op: OpNumber, time_ms: u64, entry: BatchEntry<'_>) -> Option<&[u8]> {
         self.execute(op, time_ms, entry).expect("the machine reads every command")
     }
 
-    /// Applies one committed op of a batch of `time_ms` and returns its result. A request that was executed
-    /// before (a view change can put it into the log twice) is not executed again; then there is no result.
-    /// Nor has a no-op one, nor a part of a command before the last.
+    /// Applies a committed op whose batch is stamped `time_ms`, and returns its result.
+    ///
+    /// There is no result for a no-op, for a fragment other than the last, or for a duplicate request, which
+    /// a view change can put into the log and which is not executed again.
     pub fn execute(
         &mut self,
         op: OpNumber,
@@ -82,39 +84,39 @@ impl<M: StateMachine> Service<M> {
     ) -> Result<Option<&[u8]>, Halt> {
         self.clock_ms = self.clock_ms.max(time_ms);
         let at = At::new(op.0, self.clock_ms);
-        let Self { machine, clients, partial, changes, .. } = self;
+        let Self { machine, clients, partial, invalidations, .. } = self;
         if begin_op(machine, at)
-            && let Some(changes) = changes
+            && let Some(invalidations) = invalidations
         {
-            changes.everything();
+            invalidations.everything();
         }
         if let Some(cancellation) = Cancellation::parse(&entry) {
             clients.cancel(cancellation);
         }
-        let (voters, place, mut done) = (entry.voters(), entry.place(), Ok(()));
+        let (voters, address, mut outcome) = (entry.voters(), entry.member_address(), Ok(()));
         let result = match partial.join(&entry) {
-            Some(command) if !entry.is_no_op() && voters.is_none() && place.is_none() => {
-                clients.commit(entry.client, entry.request, |answer| {
-                    if let Some(changes) = changes
-                        && catch_unwind(AssertUnwindSafe(|| machine.changes(command, changes))).is_err()
+            Some(command) if !entry.is_no_op() && voters.is_none() && address.is_none() => {
+                clients.commit(entry.client, entry.request, |response| {
+                    if let Some(invalidations) = invalidations
+                        && catch_unwind(AssertUnwindSafe(|| machine.changes(command, invalidations))).is_err()
                     {
-                        changes.everything();
+                        invalidations.everything();
                     }
-                    done = machine.apply(command, at, answer);
-                    if answer.len() > ANSWER_BYTES_MAX
-                        && answer.len() > machine.answer_bytes_max().min(LONG_ANSWER_BYTES_MAX)
+                    outcome = machine.apply(command, at, response);
+                    if response.len() > RESPONSE_BYTES_MAX
+                        && response.len() > machine.answer_bytes_max().min(LARGE_RESPONSE_BYTES_MAX)
                     {
-                        *answer = Vec::new();
+                        *response = Vec::new();
                     }
                 })
             }
             _ => None,
         };
-        done?;
+        outcome?;
         if let Some(voters) = voters {
-            self.voters = Some(Electorate::new(op, voters));
+            self.voters = Some(Voters::new(op, voters));
         }
-        self.places.learn(&place);
+        self.addresses.merge(&address);
         if entry == BatchEntry::RESTART_HISTORY {
             self.history = Chain::default();
         }
@@ -128,17 +130,17 @@ impl<M: StateMachine> Service<M> {
             .bytes(entry.command)
             .word(u64::from(result.is_some()))
             // A long response counts as empty, so that members with different limits agree.
-            .bytes(result.filter(|result| result.len() <= ANSWER_BYTES_MAX).unwrap_or_default());
-        self.trail.push(op, fingerprint(self.history, machine));
+            .bytes(result.filter(|result| result.len() <= RESPONSE_BYTES_MAX).unwrap_or_default());
+        self.fingerprints.push(op, fingerprint(self.history, machine));
         Ok(result)
     }
 
-    /// Answers a question on the state as it is now: appends the answer to `result`.
+    /// Runs a query on the current state and appends the response to `result`.
     pub fn read(&self, command: &[u8], result: &mut Vec<u8>) {
         self.machine.read(command, result);
     }
 
-    /// [`Self::read`], but a panic of the machine is the question's: `false`, and nothing else comes of it.
+    /// Like [`Self::read`], but returns false if the state machine panics.
     pub(crate) fn try_read(&self, command: &[u8], result: &mut Vec<u8>) -> bool {
         catch_unwind(AssertUnwindSafe(|| self.read(command, result))).is_ok()
     }
@@ -154,22 +156,21 @@ impl<M: StateMachine> Service<M> {
         guarded(|| self.machine.run_query(command, time_ms, result).map(|()| true)).unwrap_or(Ok(false))
     }
 
-    /// What the answer to a question rests on; a panic of the machine is the question's.
-    pub(crate) fn try_ground(&self, command: &[u8]) -> Option<Ground> {
+    /// Returns the cache key of a query, or `None` if it has none or the state machine panics.
+    pub(crate) fn try_cache_key(&self, command: &[u8]) -> Option<CacheKey> {
         catch_unwind(AssertUnwindSafe(|| self.machine.ground(command))).ok().flatten()
     }
 
-    /// A copy of the state; `applied` is the last op that was applied. Takes about a millisecond, however
-    /// much is stored.
+    /// Returns a copy of the state, whose last op is `applied`. Takes about a millisecond, regardless of the state's size.
     pub fn snapshot(&self, applied: OpNumber) -> Snapshot {
-        self.snapshot_with(applied, Image::of(&self.machine))
+        self.snapshot_with(applied, Image::take(&self.machine))
     }
 
     /// The snapshot for this member's storage. A machine on disk syncs its files instead of writing them again (D15).
     pub(crate) fn checkpoint(&mut self, applied: OpNumber) -> Result<Snapshot, MachineError> {
         let image = match self.durable_machine() {
             Some(machine) => machine.checkpoint()?,
-            None => Image::of(&self.machine),
+            None => Image::take(&self.machine),
         };
         Ok(self.snapshot_with(applied, image))
     }
@@ -186,7 +187,7 @@ impl<M: StateMachine> Service<M> {
     /// Returns the op with which a group starts from the backup of `op`. A machine on disk was ahead of that if it was replaying its log.
     pub(crate) fn skip_replay(&mut self, op: OpNumber) -> OpNumber {
         let op = self.on_disk().map_or(op, |machine| OpNumber(machine.skip_replay()));
-        self.trail = Trail::new(op, fingerprint(self.history, &self.machine));
+        self.fingerprints = Fingerprints::new(op, fingerprint(self.history, &self.machine));
         op
     }
 
@@ -200,14 +201,13 @@ impl<M: StateMachine> Service<M> {
             image,
             sessions: self.clients.snapshot(),
             voters: self.voters,
-            places: self.places.clone(),
+            addresses: self.addresses.clone(),
             partial: if self.partial.is_waiting() { self.partial.clone() } else { Partial::default() },
-            in_parts: false,
+            is_streamed: false,
         }
     }
 
-    /// The state that [`Snapshot::encode`] wrote down, taken over by a new `machine`, and the last op in it.
-    /// `client_sessions_max` is that of [`Self::of`].
+    /// Restores the output of [`Snapshot::encode`] into a new `machine`. Returns the state and its last op.
     pub fn restore_into(
         machine: M,
         bytes: &[u8],
@@ -223,62 +223,76 @@ impl<M: StateMachine> Service<M> {
         total_bytes: u64,
         client_sessions_max: usize,
     ) -> Result<(Self, OpNumber), SnapshotError> {
-        let Restored { op, clock_ms, history, machine, clients, partial, voters, places } =
+        let Restored { op, clock_ms, history, machine, clients, partial, voters, addresses } =
             snapshot::decode(parts, total_bytes, machine, client_sessions_max)?;
-        let trail = Trail::new(op, fingerprint(history, &machine));
-        Ok((Self { machine, clock_ms, clients, partial, history, trail, voters, places, changes: None }, op))
+        let fingerprints = Fingerprints::new(op, fingerprint(history, &machine));
+        Ok((
+            Self {
+                machine,
+                clock_ms,
+                clients,
+                partial,
+                history,
+                fingerprints,
+                voters,
+                addresses,
+                invalidations: None,
+            },
+            op,
+        ))
     }
 
-    /// Who votes by the last applied op that says so; `None`: those that founded the group.
-    pub fn electorate(&self) -> Option<Electorate> {
+    /// Returns the last applied voter change, or `None` if the initial voters still apply.
+    pub fn voters(&self) -> Option<Voters> {
         self.voters
     }
 
     /// Removes the voters and member addresses, which do not apply to a group that is restored from a backup.
-    pub(crate) fn take_membership(&mut self) -> (Option<Electorate>, Places) {
-        (self.voters.take(), std::mem::take(&mut self.places))
+    pub(crate) fn take_membership(&mut self) -> (Option<Voters>, MemberAddresses) {
+        (self.voters.take(), std::mem::take(&mut self.addresses))
     }
 
     pub(crate) fn into_machine(self) -> M {
         self.machine
     }
 
-    /// Where applied ops have put members.
-    pub fn places(&self) -> &Places {
-        &self.places
+    /// Returns the member addresses set by applied ops.
+    pub fn addresses(&self) -> &MemberAddresses {
+        &self.addresses
     }
 
-    /// From now on, or no longer, is noted what commands change.
-    pub(crate) fn watch_changes(&mut self, on: bool) {
-        if on != self.changes.is_some() {
-            self.changes = on.then(Changes::default);
+    /// Starts or stops collecting cache invalidations.
+    pub(crate) fn track_invalidations(&mut self, enabled: bool) {
+        if enabled != self.invalidations.is_some() {
+            self.invalidations = enabled.then(Invalidations::default);
         }
     }
 
-    /// Puts what has changed since this was called last in place of `changes`.
-    pub(crate) fn take_changes(&mut self, changes: &mut Changes) {
-        changes.clear();
-        if let Some(own) = &mut self.changes {
-            std::mem::swap(own, changes);
+    /// Replaces `invalidations` with the invalidations since the last call.
+    pub(crate) fn take_invalidations(&mut self, invalidations: &mut Invalidations) {
+        invalidations.clear();
+        if let Some(own) = &mut self.invalidations {
+            std::mem::swap(own, invalidations);
         }
     }
 
-    /// Whether anything has.
-    pub(crate) fn has_changed(&self) -> bool {
-        self.changes.as_ref().is_some_and(|changes| changes.all || !changes.keys.is_empty())
+    pub(crate) fn has_invalidations(&self) -> bool {
+        self.invalidations
+            .as_ref()
+            .is_some_and(|invalidations| invalidations.all || !invalidations.keys.is_empty())
     }
 
-    /// What is replicated.
+    /// Returns the state machine.
     pub fn machine(&self) -> &M {
         &self.machine
     }
 
-    /// Bytes that the state takes, about; 0 if that is not known.
+    /// Returns the approximate size of the state, or 0 if it is unknown.
     pub fn state_bytes(&self) -> u64 {
         self.machine.stats().bytes.unwrap_or(0)
     }
 
-    /// Bytes of a command of which more parts are to come.
+    /// Returns the buffered size of an incomplete fragmented command.
     pub fn partial_bytes(&self) -> usize {
         if self.partial.is_waiting() { self.partial.command.len() } else { 0 }
     }
@@ -288,7 +302,7 @@ impl<M: StateMachine> Service<M> {
         self.clock_ms
     }
 
-    /// What is known about a request.
+    /// Looks up a request in the client table.
     pub fn lookup(&self, client: u64, request: u64) -> Lookup<'_> {
         self.clients.lookup(client, request)
     }
@@ -302,22 +316,22 @@ impl<M: StateMachine> Service<M> {
         self.clients.was_evicted(client)
     }
 
-    /// Fingerprint of all that was applied and of what is stored.
+    /// Returns the hashes of the applied history and of the state.
     pub fn digest(&self) -> Digest {
         Digest { history: self.history.value(), contents: self.machine.stats().digest }
     }
 
-    /// The digest after `op` in one number, the same on every member: unless that is to come, or too long ago.
+    /// Returns the digest after `op` as one number, or `None` if `op` is not applied yet or too old.
     pub fn fingerprint(&self, op: OpNumber) -> Option<u64> {
-        self.trail.at(op)
+        self.fingerprints.get(op)
     }
 
     /// Oldest op with a [`Self::fingerprint`].
     pub fn oldest_fingerprint(&self) -> OpNumber {
-        self.trail.first()
+        self.fingerprints.first()
     }
 
-    /// Number of things stored (of the key-value store: keys); 0 if that is not known.
+    /// Returns the number of stored items, or 0 if it is unknown.
     pub fn keys(&self) -> usize {
         self.machine.stats().items.unwrap_or(0) as usize
     }
@@ -328,7 +342,7 @@ impl<M: StateMachine> Service<M> {
     }
 }
 
-/// Two sums that have nothing in common: where either differs, so does this.
+/// The two hashes are independent, so a difference in either shows in their XOR.
 fn fingerprint(history: Chain, machine: &impl StateMachine) -> u64 {
     history.seed() ^ machine.stats().digest
 }
@@ -346,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_is_in_the_log_twice_is_executed_once() {
+    fn duplicate_request_executes_once() {
         let mut service = Service::new(8);
         let (mut set, mut del) = (Vec::new(), Vec::new());
         let set = entry(&mut set, 1, 1, Command::Set { key: b"k", value: b"v" });
@@ -359,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_in_parts_is_executed_once_with_the_last() {
+    fn fragmented_command_executes_once_on_last_fragment() {
         let mut bytes = Vec::new();
         Command::Append { key: b"k", value: b"value" }.encode(&mut bytes).unwrap();
         let parts: Vec<BatchEntry<'_>> = (0..3u16)
@@ -373,12 +387,12 @@ mod tests {
             op += 1;
             service.apply(OpNumber(op), 0, entry).map(<[u8]>::to_vec)
         };
-        // A view change cut the row.
+        // A view change interrupted the fragments.
         for entry in [a, b, BatchEntry::NO_OP, c] {
             assert_eq!(apply(&mut service, entry), None);
             assert_eq!((service.keys(), service.client_sessions()), (0, 0), "no trace of it");
         }
-        // The client asked again, twice.
+        // The client retries twice.
         for (entry, done) in [(a, false), (b, false), (c, true), (a, false), (b, false), (c, false)] {
             assert_eq!(apply(&mut service, entry).is_some(), done);
         }
@@ -391,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_changes_nothing_and_only_reads() {
+    fn read_does_not_change_state() {
         let mut service = Service::new(8);
         let (mut set, mut get) = (Vec::new(), Vec::new());
         let set = entry(&mut set, 1, 1, Command::Set { key: b"k", value: b"v" });
@@ -410,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn the_response_limit_does_not_change_the_history() {
+    fn response_limit_does_not_change_history() {
         #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
         struct Pad<const LIMIT: usize>;
         impl<const LIMIT: usize> crate::App for Pad<LIMIT> {
@@ -435,16 +449,16 @@ mod tests {
             (!result.is_empty(), service.digest())
         }
         // A long string has a header of 5 bytes.
-        let most = LONG_ANSWER_BYTES_MAX - 5;
-        for (bytes, kept) in [(1000, (true, true)), (most, (false, true)), (most + 1, (false, false))] {
+        let longest = LARGE_RESPONSE_BYTES_MAX - 5;
+        for (bytes, kept) in [(1000, (true, true)), (longest, (false, true)), (longest + 1, (false, false))] {
             let (low, high) = (apply::<0>(bytes), apply::<{ usize::MAX }>(bytes));
             assert_eq!(((low.0, high.0), low.1), (kept, high.1));
         }
     }
 
-    /// What no answer shows, a machine's own hash does.
+    /// The state machine's digest reveals a divergence that no response shows.
     #[test]
-    fn a_state_that_differs_has_another_fingerprint() {
+    fn different_state_changes_fingerprint() {
         #[derive(Default)]
         struct Sum(u64, u64);
         impl StateMachine for Sum {
@@ -473,9 +487,9 @@ mod tests {
         assert_ne!(one[1], two[1]);
     }
 
-    /// Any single difference between two histories shows, also where the stores end equal.
+    /// Any difference between two histories changes the digest, even if the final states are equal.
     #[test]
-    fn every_divergence_shows_in_the_digest() {
+    fn every_divergence_changes_digest() {
         let (mut set, mut other) = (Vec::new(), Vec::new());
         let set = entry(&mut set, 1, 1, Command::Set { key: b"k", value: b"v" });
         let other = entry(&mut other, 1, 1, Command::Set { key: b"k", value: b"w" });

@@ -1,25 +1,24 @@
-//! A copy of the replicated state after one op, and its bytes.
+//! Snapshots of the replicated state, and their encoding.
 //!
-//! Taking a snapshot is cheap enough for the replica's own thread; turning it into bytes is not, and is done
-//! elsewhere. The bytes are canonical: equal states give equal bytes, on every replica.
+//! Taking a snapshot is cheap enough for the replica's thread, but encoding runs in the background. The
+//! encoding is canonical: equal states give equal bytes on every replica.
 //!
-//! | part | |
+//! | section | contents |
 //! |---|---|
-//! | header, 72 bytes | magic, format, version of the image, checksum of all that follows, op, clock, history, contents, length of the image, number of sessions |
-//! | the image | what [`crate::StateMachine::image`] wrote |
-//! | sessions, in order of eviction | `client u64, request u64, result_bytes u32, result` |
-//! | a command in parts | `client u64, request u64, next u16, parts u16, bytes u32` and what is there; zeros: none |
+//! | header, 72 bytes | magic, format, image version, checksum of the rest, op, clock, history, contents, image length, session count |
+//! | image | the output of [`crate::StateMachine::image`] |
+//! | sessions, in eviction order | `client u64, request u64, result_bytes u32, result` |
+//! | incomplete command | `client u64, request u64, next u16, parts u16, bytes u32` and its bytes; zeros if there is none |
+//! | voters, with format flag 8 | `since u64, voters u32` |
+//! | member addresses, with format flag 16 | [`MemberAddresses`] |
 //!
-//! Where an op changed who votes, eight is added to the format, and the snapshot ends with `since u64, voters u32`. Where one said
-//! where a member is, sixteen is added, and the [`Places`] stand behind all else.
+//! Format 2 belongs to the key-value store of `paxos-demo`. Its image version is 0, and the number of pairs
+//! replaces the image length ([`Image::counted`]).
 //!
-//! Format 2 is that of the key-value store of `paxos-demo`: the version is 0, and the number of its pairs stands in place
-//! of the image's length ([`Image::counted`]).
+//! For an [`App`](crate::App), or a named state machine without a digest, `contents` identifies the state machine.
 //!
-//! The `contents` of an [`App`](crate::App), or of a named machine without a digest, identify the machine instead.
-//!
-//! The bytes come from a disk or from another replica, so reading is strict: what was not written by
-//! [`Snapshot::encode`] is refused, and memory is taken only for what is there.
+//! Snapshots come from disks and peers, so decoding rejects anything that [`Snapshot::encode`] would not
+//! write, and allocates only for bytes that are present.
 
 mod decode;
 pub(crate) mod encoded;
@@ -36,16 +35,16 @@ pub use self::origin::Origin;
 pub(crate) use self::staging::Staged;
 pub use self::staging::Staging;
 pub use self::stream::SnapshotStream;
-pub(crate) use self::stream::{InParts, PART_BYTES, RETAINED_BYTES};
+pub(crate) use self::stream::{CHUNK_BYTES, ChunkWriter, RETAINED_BYTES};
 pub use self::verifier::Verifier;
 use crate::core::client_table::{ClientTable, Sessions};
 use crate::core::large::Partial;
 use crate::digest::{Chain, Digest};
 use crate::machine::{Image, RestoreError};
-use crate::wire::place::Places;
-use crate::wire::voters::Electorate;
+use crate::wire::address::MemberAddresses;
+use crate::wire::voters::Voters;
 use bytes::Bytes;
-use electrode::courtesy::Courtesy;
+use electrode::cpu_yield::CpuYield;
 use electrode::types::OpNumber;
 use std::fmt;
 use std::fs::File;
@@ -54,18 +53,18 @@ use thiserror::Error;
 use zerocopy::byteorder::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-/// After each part that nobody waits for. Whatever its priority, a thread that never sleeps keeps its CPU for milliseconds at a time.
+/// Sleep between chunks of background work. Whatever its priority, a thread that never sleeps keeps its CPU
+/// for milliseconds at a time.
 const PAUSE: std::time::Duration = std::time::Duration::from_micros(20);
 
 const MAGIC: [u8; 8] = *b"elecsnap";
-/// The image's length is in the header.
+/// The format whose header holds the image's length.
 const MEASURED: u32 = 3;
-/// The number of things in the image is in the header.
+/// The format whose header holds the number of items in the image.
 const COUNTED: u32 = 2;
-/// Added to either: who votes stands at the end.
-const ELECTED: u32 = 8;
-/// Likewise: where members are.
-const PLACED: u32 = 16;
+/// Format flags for the optional sections.
+const HAS_VOTERS: u32 = 8;
+const HAS_ADDRESSES: u32 = 16;
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
@@ -73,20 +72,20 @@ struct Header {
     magic: [u8; 8],
     format: U32,
     image_version: U32,
-    /// Over everything behind it.
+    /// Covers everything after this field.
     checksum: U64,
     op: U64,
     clock_ms: U64,
     history: U64,
     contents: U64,
-    /// Its length, or how many things are in it.
+    /// The image's length or item count, depending on the format.
     image: U64,
     sessions: U64,
 }
 
 impl Header {
     fn is_counted(&self) -> bool {
-        self.format.get() & !(ELECTED | PLACED) == COUNTED
+        self.format.get() & !(HAS_VOTERS | HAS_ADDRESSES) == COUNTED
     }
 }
 
@@ -113,44 +112,44 @@ struct PartialHeader {
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
-struct VotersRow {
+struct VotersRecord {
     since: U64,
     voters: U32,
 }
 
-/// Why bytes are no snapshot.
+/// An error while decoding a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SnapshotError {
-    /// Something else altogether.
+    /// The magic number is wrong.
     #[error("not a snapshot")]
     Magic,
-    /// Written by another version.
+    /// The format is not supported.
     #[error(
         "unsupported snapshot format {0}; this version reads {COUNTED} and {MEASURED}, optionally with \
-         the flags {ELECTED} and {PLACED}"
+         the flags {HAS_VOTERS} and {HAS_ADDRESSES}"
     )]
     Version(u32),
-    /// Cut short.
+    /// The data ends within the named section.
     #[error("snapshot is truncated in its {0}")]
     Truncated(&'static str),
-    /// Bent.
+    /// The checksum does not match.
     #[error("snapshot is damaged: its checksum does not match")]
     Checksum,
-    /// Bytes behind it.
+    /// Extra bytes follow the snapshot.
     #[error("{0} trailing bytes after the snapshot")]
     Trailing(usize),
     /// More sessions than the configuration allows.
     #[error("snapshot has {sessions} client sessions; this configuration allows {max}")]
     Sessions {
-        /// In the snapshot.
+        /// The number in the snapshot.
         sessions: u64,
-        /// In the configuration.
+        /// The configured limit.
         max: usize,
     },
-    /// The checksum is right and the contents are not.
+    /// The checksum matches, but the contents are invalid.
     #[error("snapshot is inconsistent: {0}")]
     Inconsistent(&'static str),
-    /// The machine cannot take the state over.
+    /// The state machine failed to restore the image.
     #[error(transparent)]
     State(#[from] RestoreError),
 }
@@ -166,21 +165,21 @@ pub struct Snapshot {
     pub(crate) image: Image,
     pub(crate) sessions: Sessions,
     pub(crate) partial: Partial,
-    pub(crate) voters: Option<Electorate>,
-    pub(crate) places: Places,
-    /// It is for somebody who takes it in parts.
-    pub(crate) in_parts: bool,
+    pub(crate) voters: Option<Voters>,
+    pub(crate) addresses: MemberAddresses,
+    /// The snapshot is streamed to a peer or a backup, rather than stored.
+    pub(crate) is_streamed: bool,
 }
 
 impl PartialEq for Snapshot {
-    /// The digest stands for what was applied and is stored.
+    /// Compares digests in place of the images.
     fn eq(&self, other: &Self) -> bool {
         (self.op, self.clock_ms, self.digest(), &self.sessions, &self.partial)
             == (other.op, other.clock_ms, other.digest(), &other.sessions, &other.partial)
     }
 }
 
-/// What [`crate::core::service::Service::restore`] puts together.
+/// The decoded components of a [`crate::core::service::Service`].
 pub(crate) struct Restored<M> {
     pub(crate) op: OpNumber,
     pub(crate) clock_ms: u64,
@@ -188,8 +187,8 @@ pub(crate) struct Restored<M> {
     pub(crate) machine: M,
     pub(crate) clients: ClientTable,
     pub(crate) partial: Partial,
-    pub(crate) voters: Option<Electorate>,
-    pub(crate) places: Places,
+    pub(crate) voters: Option<Voters>,
+    pub(crate) addresses: MemberAddresses,
 }
 
 impl fmt::Debug for Snapshot {
@@ -204,17 +203,17 @@ impl fmt::Debug for Snapshot {
 }
 
 impl Snapshot {
-    /// The last op whose effect is in it.
+    /// Returns the last op that the snapshot includes.
     pub fn op(&self) -> OpNumber {
         self.op
     }
 
-    /// The digest of the service that it was taken of.
+    /// Returns the digest of the state.
     pub fn digest(&self) -> Digest {
         Digest { history: self.history.value(), contents: self.contents }
     }
 
-    /// The bytes. Takes its time.
+    /// Encodes the snapshot in memory, which is slow for a large state.
     ///
     /// # Panics
     /// If the machine cannot write its image.
@@ -222,7 +221,7 @@ impl Snapshot {
         self.try_encode().expect("the state machine failed to encode its snapshot")
     }
 
-    /// The bytes, if the machine can write its image.
+    /// Like [`Self::encode`], but returns the state machine's error.
     pub fn try_encode(&self) -> io::Result<Bytes> {
         let mut bytes = Vec::with_capacity(size_of::<Header>() + self.image.bytes_hint + self.tail_bytes());
         bytes.resize(size_of::<Header>(), 0);
@@ -235,40 +234,40 @@ impl Snapshot {
         Ok(bytes.into())
     }
 
-    /// The same bytes in parts, of which only a few are there at a time. `begin` gets what reads them, once it is known how many
-    /// there will be: for that the image is written down twice, and once more if it is not as long as it said. It ends early, and without
-    /// an error, if that is dropped.
-    pub fn write(&self, begin: impl FnOnce(SnapshotStream)) -> io::Result<()> {
+    /// Encodes the snapshot as a stream, buffering only a few chunks at a time.
+    ///
+    /// `on_stream` receives the stream once its length is known. The image is therefore encoded twice, or
+    /// three times if its size hint is wrong. Returns `Ok` early if the stream is dropped.
+    pub fn write(&self, on_stream: impl FnOnce(SnapshotStream)) -> io::Result<()> {
         let measured = self.measure(|| {
             std::thread::sleep(PAUSE);
             Ok(())
         })?;
-        let (parts, stream) = SnapshotStream::new(measured.total_bytes);
-        begin(stream);
-        let mut is_read = true;
-        let mut out = InParts::new(|part| {
-            is_read = parts.send(Bytes::copy_from_slice(part)).is_ok();
-            if is_read { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
+        let (sender, stream) = SnapshotStream::new(measured.total_bytes);
+        on_stream(stream);
+        let mut has_reader = true;
+        let mut out = ChunkWriter::new(|chunk| {
+            has_reader = sender.send(Bytes::copy_from_slice(chunk)).is_ok();
+            if has_reader { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
         });
-        let written = self.write_measured(&measured, &mut out).and_then(|()| out.end());
-        // A machine may have made another error of it.
-        if is_read { written } else { Ok(()) }
+        let written = self.write_measured(&measured, &mut out).and_then(|()| out.finish());
+        // The state machine may have wrapped the `BrokenPipe` error.
+        if has_reader { written } else { Ok(()) }
     }
 
-    /// The same bytes once more, the machine being willing.
     fn write_measured(&self, measured: &Measured, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(measured.header())?;
         (self.image.write)(out)?;
         self.write_tail(out)
     }
 
-    /// Without its checksum.
+    /// Returns the header with a zero checksum.
     fn header(&self, image_bytes: u64) -> Header {
         Header {
             magic: MAGIC,
             format: (if self.image.counted.is_some() { COUNTED } else { MEASURED }
-                + if self.voters.is_some() { ELECTED } else { 0 }
-                + if self.places.is_empty() { 0 } else { PLACED })
+                + if self.voters.is_some() { HAS_VOTERS } else { 0 }
+                + if self.addresses.is_empty() { 0 } else { HAS_ADDRESSES })
             .into(),
             image_version: self.image.version.into(),
             checksum: 0.into(),
@@ -281,7 +280,8 @@ impl Snapshot {
         }
     }
 
-    /// What stands in for a missing digest. The store, the only raw machine with immutable images, has a digest even when that is 0.
+    /// Returns the tag that replaces a missing digest. The store, the only raw machine with immutable images,
+    /// has a digest even when that is 0.
     fn tag(&self) -> Option<u64> {
         let is_store = self.image.is_immutable || self.image.counted.is_some();
         self.machine_tag
@@ -293,11 +293,11 @@ impl Snapshot {
         self.sessions.iter().map(session_bytes).sum::<usize>()
             + size_of::<PartialHeader>()
             + self.partial.command.len()
-            + self.voters.map_or(0, |_| size_of::<VotersRow>())
-            + self.places.bytes().len()
+            + self.voters.map_or(0, |_| size_of::<VotersRecord>())
+            + self.addresses.bytes().len()
     }
 
-    /// What follows the image.
+    /// Writes the sections after the image.
     fn write_tail(&self, out: &mut dyn Write) -> io::Result<()> {
         for (client, request, result) in self.sessions.iter() {
             let header = SessionHeader {
@@ -319,15 +319,15 @@ impl Snapshot {
         out.write_all(&self.partial.command)?;
         if let Some(voters) = self.voters {
             let (since, voters) = (voters.since.0.into(), voters.voters().mask().into());
-            out.write_all(VotersRow { since, voters }.as_bytes())?;
+            out.write_all(VotersRecord { since, voters }.as_bytes())?;
         }
-        out.write_all(&self.places.bytes())
+        out.write_all(&self.addresses.bytes())
     }
 }
 
 const CHECKSUM_SEED: u64 = 0x736e_6170_7368_6f74;
 
-/// The checksum of bytes that come in parts.
+/// An incremental checksum.
 struct Checksum {
     chain: Chain,
     missing_bytes: u64,
@@ -338,12 +338,12 @@ impl Checksum {
         Self { chain: Chain::seeded(CHECKSUM_SEED).word(bytes), missing_bytes: bytes }
     }
 
-    fn add(&mut self, part: &[u8]) {
-        self.chain = self.chain.piece(part);
-        self.missing_bytes = self.missing_bytes.saturating_sub(part.len() as u64);
+    fn add(&mut self, chunk: &[u8]) {
+        self.chain = self.chain.chunk(chunk);
+        self.missing_bytes = self.missing_bytes.saturating_sub(chunk.len() as u64);
     }
 
-    /// `None` until all parts are added.
+    /// Returns `None` until all bytes are added.
     fn value(&self) -> Option<u64> {
         (self.missing_bytes == 0).then(|| self.chain.value())
     }
@@ -351,15 +351,15 @@ impl Checksum {
 
 fn checksum(bytes: &[u8]) -> u64 {
     let mut checksum = Checksum::of_length(bytes.len() as u64);
-    let mut courtesy = Courtesy::default();
-    for piece in bytes.chunks(32 << 10) {
-        checksum.add(piece);
-        courtesy.after_step();
+    let mut cpu_yield = CpuYield::default();
+    for chunk in bytes.chunks(32 << 10) {
+        checksum.add(chunk);
+        cpu_yield.after_step();
     }
     checksum.chain.value()
 }
 
-/// Whether a file of this length holds what [`Snapshot::encode`] wrote, by its checksum. Takes little memory.
+/// Verifies the checksum of a snapshot file in constant memory.
 pub fn verify(file: &File, total_bytes: u64) -> io::Result<Result<(), SnapshotError>> {
     Ok(encoded::check(file, total_bytes)?.map(drop))
 }

@@ -1,52 +1,55 @@
-//! How long batches take on their way, in numbers that cost a leader next to nothing.
+//! Cheap latency histograms for the stages of the leader's batches.
 
-/// Bounds of the buckets double from 16 us; the last one has none.
+#[doc(hidden)]
+pub use crate::compat::core_stages::*;
+
+/// The upper bound of the first bucket. Bounds double, and the last bucket is unbounded.
 const FIRST_NS: u64 = 16_000;
 const BUCKETS: usize = 20;
 
-/// Times by how long they were.
+/// A histogram of durations.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
-pub struct Times {
+pub struct Histogram {
     counts: [u64; BUCKETS],
     sum_ns: u64,
 }
 
-impl Times {
-    /// Counts one.
-    pub fn note(&mut self, ns: u64) {
+impl Histogram {
+    /// Records a duration.
+    pub fn record(&mut self, ns: u64) {
         let bucket = (ns / FIRST_NS).checked_ilog2().map_or(0, |log| log as usize + 1);
         self.counts[bucket.min(BUCKETS - 1)] += 1;
         self.sum_ns += ns;
     }
 
-    /// How many there are.
+    /// Returns the number of samples.
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// All of them together, in nanoseconds.
+    /// Returns the sum of all samples.
     pub fn sum_ns(&self) -> u64 {
         self.sum_ns
     }
 
-    /// By upper bound in nanoseconds, which is greater than all that is in the bucket; the last bucket has none.
+    /// Iterates over each bucket's exclusive upper bound in nanoseconds and its count. The last bucket is unbounded.
     pub fn buckets(&self) -> impl Iterator<Item = (Option<u64>, u64)> {
         let bound = |bucket: usize| (bucket + 1 < BUCKETS).then(|| FIRST_NS << bucket);
         self.counts.iter().enumerate().map(move |(bucket, count)| (bound(bucket), *count))
     }
 }
 
-/// The way of a leader's batches.
+/// The latency of each stage of the leader's batches.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stages {
-    /// From the arrival of a batch's first request until the batch is made.
-    pub queued: Times,
-    /// From there until it has left this process; once for all that left together.
-    pub sent: Times,
-    /// From when it was made until a quorum holds it.
-    pub committed: Times,
-    /// From there until it is applied and the answers have left; once for all that did together.
-    pub applied: Times,
+    /// From the arrival of a batch's first request until the batch is prepared.
+    pub queued: Histogram,
+    /// From then until it is sent. Batches that are sent together count once.
+    pub sent: Histogram,
+    /// From when it is prepared until a quorum holds it.
+    pub committed: Histogram,
+    /// From then until it is applied and the replies are sent. Batches that are applied together count once.
+    pub applied: Histogram,
 }
 
 #[cfg(test)]
@@ -54,12 +57,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_time_is_below_its_bound_and_not_below_the_one_before() {
+    fn sample_lands_in_correct_bucket() {
         for ns in [0, 1, FIRST_NS - 1, FIRST_NS, 2 * FIRST_NS - 1, 2 * FIRST_NS, 1 << 30, u64::MAX / 2] {
-            let mut times = Times::default();
-            times.note(ns);
-            assert_eq!((times.count(), times.sum_ns()), (1, ns));
-            let buckets: Vec<_> = times.buckets().collect();
+            let mut histogram = Histogram::default();
+            histogram.record(ns);
+            assert_eq!((histogram.count(), histogram.sum_ns()), (1, ns));
+            let buckets: Vec<_> = histogram.buckets().collect();
             let at = buckets.iter().position(|(_, count)| *count == 1).unwrap();
             assert!(buckets[at].0.is_none_or(|bound| ns < bound), "{ns}");
             assert!(at == 0 || buckets[at - 1].0.unwrap() <= ns, "{ns}");

@@ -1,4 +1,4 @@
-//! How an incarnation starts, and how a new group forms.
+//! Starts a replica from its stored state, or bootstraps a new group.
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaSet, View};
@@ -16,64 +16,64 @@ use super::service::Service;
 use super::snapshot::SnapshotError;
 use super::transfer::Restorer;
 use super::{
-    Action, Context, Departure, NEVER, News, Peers, Replica, ReplicaConfig, ReplicaConfigError, Role, State,
-    Warning,
+    Action, Context, NEVER, Peers, Replica, ReplicaConfig, ReplicaConfigError, ReplicaEvent, Role, State,
+    ViewChangeReason, Warning,
 };
-use crate::machine::{Maker, StateMachine};
+use crate::machine::{Factory, StateMachine};
 use crate::wire::compat;
 use crate::wire::info::Version;
 
-/// What a replica remembers of its earlier lives.
+/// The state that earlier incarnations have stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Memory {
-    /// There is none, or no life of it opened its gate or voted: an empty log in view 0.
+pub enum StoredState {
+    /// No earlier incarnation opened its gate or voted. The replica starts with an empty log in view 0.
     Nothing,
     /// The view (D3), but not the log: mode `memory`. The replica recovers (D4).
     View {
-        /// Last view that it promised anything in.
+        /// The last view in which the replica made a promise.
         view: View,
         /// Last view in which it was in normal operation (U4).
         last_normal_view: View,
     },
-    /// Everything that it ever acknowledged: mode `disk`.
+    /// The views and every acknowledged op: mode `disk`.
     Log {
-        /// Last view that it promised anything in.
+        /// The last view in which the replica made a promise.
         view: View,
         /// Last view in which it was in normal operation (U4).
         last_normal_view: View,
-        /// Stands for everything up to its op.
+        /// The snapshot and its last op.
         snapshot: Option<(OpNumber, Bytes)>,
-        /// What follows.
+        /// The batches after the snapshot.
         log: Vec<LogEntry>,
     },
 }
 
-/// Why a replica cannot begin.
+/// An error while starting a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum StartError {
-    /// Its configuration.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ReplicaConfigError),
-    /// Its stored snapshot.
+    /// The stored snapshot cannot be restored.
     #[error("the stored snapshot cannot be used: {0}")]
     Snapshot(#[from] SnapshotError),
-    /// Its stored log.
+    /// The stored log has a gap.
     #[error("the stored log has a gap: {0}")]
     Log(#[from] NotContiguous),
-    /// The snapshot is not the one that it is said to be.
+    /// The snapshot's last op does not match its file name.
     #[error("the stored snapshot ends at op {0}, which does not match its file name")]
     Misnamed(OpNumber),
 }
 
 #[derive(Debug, Default)]
-pub struct Formation {
+pub struct Bootstrap {
     /// When the first leader stops waiting for more than a quorum.
     open_at: Option<u64>,
     /// The initial voters that were last reported as missing.
     reported: ReplicaSet,
 }
 
-impl Formation {
+impl Bootstrap {
     pub fn deadline(&self) -> u64 {
         self.open_at.unwrap_or(NEVER)
     }
@@ -82,54 +82,54 @@ impl Formation {
 impl<M: StateMachine + Default> Replica<M> {
     /// Starts a replica without stored state.
     pub fn new(now: u64, config: ReplicaConfig) -> Result<Self, StartError> {
-        Self::start(now, config, Memory::Nothing)
+        Self::start(now, config, StoredState::Nothing)
     }
 
     /// Starts a replica from its stored state.
-    pub fn start(now: u64, config: ReplicaConfig, memory: Memory) -> Result<Self, StartError> {
-        Self::start_with(now, config, memory, Maker::default())
+    pub fn start(now: u64, config: ReplicaConfig, stored: StoredState) -> Result<Self, StartError> {
+        Self::start_with(now, config, stored, Factory::default())
     }
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Starts a replica from its stored state, with a state machine from `machines`.
+    /// Starts a replica from its stored state, with a state machine from `factory`.
     pub fn start_with(
         now: u64,
         config: ReplicaConfig,
-        memory: Memory,
-        machines: Maker<M>,
+        stored: StoredState,
+        factory: Factory<M>,
     ) -> Result<Self, StartError> {
-        Self::start_loaded(now, config, memory, machines, None)
+        Self::start_loaded(now, config, stored, factory, None)
     }
 
     /// Like [`Self::start_with`]. `loaded` is a state that the caller has decoded, and its last op: the stored snapshot or, with
-    /// [`Memory::Nothing`], the backup from which a new group starts (D14).
+    /// [`StoredState::Nothing`], the backup from which a new group starts (D14).
     pub(crate) fn start_loaded(
         now: u64,
         config: ReplicaConfig,
-        memory: Memory,
-        machines: Maker<M>,
+        stored: StoredState,
+        factory: Factory<M>,
         loaded: Option<(Service<M>, OpNumber)>,
     ) -> Result<Self, StartError> {
         config.validate()?;
-        let memory = if config.plants.has(Plant::A17) { Memory::Nothing } else { memory };
-        let views = match memory {
-            Memory::View { view, last_normal_view } | Memory::Log { view, last_normal_view, .. } => {
-                Some((view, last_normal_view))
-            }
+        let stored = if config.plants.has(Plant::A17) { StoredState::Nothing } else { stored };
+        let views = match stored {
+            StoredState::View { view, last_normal_view }
+            | StoredState::Log { view, last_normal_view, .. } => Some((view, last_normal_view)),
             // A replacement has run before, but its directory is lost (D9).
-            Memory::Nothing => {
-                (config.past.forgot() && !config.plants.has(Plant::P17)).then(Default::default)
+            StoredState::Nothing => {
+                (config.past.needs_recovery() && !config.plants.has(Plant::P17)).then(Default::default)
             }
         };
         let state = State::new(
             &config,
-            views
-                .map(|(view, normal)| (config.past.recovers_in(view).max(config.past.timeline.view), normal)),
+            views.map(|(view, normal)| {
+                (config.past.recovery_view(view).max(config.past.timeline.view), normal)
+            }),
         );
         let mut ctx = Context::new(now, config);
-        let machine = machines.make();
-        let restorer = Restorer::new(machines, &machine);
+        let machine = factory.make();
+        let restorer = Restorer::new(factory, &machine);
         let service = Service::of(machine, ctx.config.client_sessions_max);
         let mut replica = Self {
             peers: Peers::new(&ctx, views.is_none()),
@@ -141,7 +141,7 @@ impl<M: StateMachine> Replica<M> {
             leader: Leader::new(&ctx, &state),
             follower: Follower::new(&ctx),
             pipeline: Pipeline::new(&ctx),
-            formation: Default::default(),
+            bootstrap: Default::default(),
             recovery: Default::default(),
             reads: Default::default(),
             sessions: Default::default(),
@@ -153,12 +153,12 @@ impl<M: StateMachine> Replica<M> {
             donor: Default::default(),
             snapshot_trigger: Default::default(),
             quota: Default::default(),
-            stages: Default::default(),
+            latencies: Default::default(),
 
             fetch: None,
             intent: None,
             leadership_transfer: None,
-            alarm: Default::default(),
+            divergence: Default::default(),
             state_check: Default::default(),
             bad_snapshots: 0,
             restorer,
@@ -166,7 +166,7 @@ impl<M: StateMachine> Replica<M> {
             ctx,
         };
         replica.pre_vote.restart(now, replica.ctx.config.formation_timeout_ns);
-        if !replica.places().is_empty() && !replica.ctx.planted(Plant::P24) {
+        if !replica.addresses().is_empty() && !replica.ctx.planted(Plant::P24) {
             replica.ctx.push(Action::FollowPlaces);
         }
         if let Some((service, op)) = loaded {
@@ -174,7 +174,7 @@ impl<M: StateMachine> Replica<M> {
             replica.on_log_stored();
         }
         if views.is_some() {
-            replica.restart(memory)?;
+            replica.restart(stored)?;
         }
         replica.handshake.tick(&mut replica.ctx, &replica.state, &replica.peers);
         replica.peers.follow_version(&mut replica.ctx, &mut replica.state);
@@ -183,10 +183,10 @@ impl<M: StateMachine> Replica<M> {
         Ok(replica)
     }
 
-    fn restart(&mut self, memory: Memory) -> Result<(), StartError> {
+    fn restart(&mut self, stored: StoredState) -> Result<(), StartError> {
         self.grant = LeaseGrant::inherited(&self.ctx, &self.state);
-        let is_intact = matches!(memory, Memory::Log { .. }) && !self.state.past().forgot();
-        if let Memory::Log { snapshot, log, .. } = memory {
+        let is_intact = matches!(stored, StoredState::Log { .. }) && !self.state.meta().needs_recovery();
+        if let StoredState::Log { snapshot, log, .. } = stored {
             if let Some((op, bytes)) = snapshot {
                 self.restore(op, &bytes)?;
             }
@@ -200,7 +200,7 @@ impl<M: StateMachine> Replica<M> {
         if self.state.is_own_view() && self.ctx.planted(Plant::P11) {
             self.open_gate();
         } else if !is_intact {
-            self.ctx.report(News::Recovers { view: self.state.view() });
+            self.ctx.report(ReplicaEvent::Recovers { view: self.state.view() });
             self.start_recovery(false);
         } else if self.state.is_own_view() {
             // It never leads this view again, whether the view had started or not (L11).
@@ -217,7 +217,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// In view 0, a follower opens its gate once it has admitted the leader. The leader needs all initial voters or, after a wait, a quorum.
     pub(super) fn open_when_formed(&mut self) {
-        let open_at = self.formation.open_at.take();
+        let open_at = self.bootstrap.open_at.take();
         let is_open = if self.state.is_own_view() {
             self.state.is_view_unused()
         } else {
@@ -230,10 +230,10 @@ impl<M: StateMachine> Replica<M> {
         let admitted =
             self.peers.matching(Peer::is_admitted).intersection(ReplicaSet::all(ctx.config.members));
         if state.is_own_view() && admitted.len() >= ctx.config.quorum() {
-            self.formation.open_at = open_at.or(Some(ctx.now + ctx.config.formation_wait_ns));
+            self.bootstrap.open_at = open_at.or(Some(ctx.now + ctx.config.formation_wait_ns));
         }
         let has_leader = !state.is_own_view() && admitted.contains(state.leader());
-        if has_leader || admitted.len() == ctx.config.members || ctx.now >= self.formation.deadline() {
+        if has_leader || admitted.len() == ctx.config.members || ctx.now >= self.bootstrap.deadline() {
             if state.is_own_view() {
                 state.record_start(ctx, Default::default());
             }
@@ -252,15 +252,15 @@ impl<M: StateMachine> Replica<M> {
         }
         let leader = self.state.leader();
         if self.state.is_leader() {
-            self.start_own_transfer();
+            self.start_internal_transfer();
         } else if !self.peers[leader].supports(Version::LATEST) {
-            self.leave_for(compat::first_reconfigurable_view(leader), Departure::Upgrade);
+            self.leave_for(compat::first_reconfigurable_view(leader), ViewChangeReason::Upgrade);
         }
     }
 
-    pub(super) fn report_unmet_founders(&mut self) {
-        let members = self.peers.unmet_founders(&self.ctx);
-        if std::mem::replace(&mut self.formation.reported, members) != members {
+    pub(super) fn report_missing_voters(&mut self) {
+        let members = self.peers.unseen_initial_voters(&self.ctx);
+        if std::mem::replace(&mut self.bootstrap.reported, members) != members {
             self.ctx.warn(Warning::Missing { members });
         }
     }

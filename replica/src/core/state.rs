@@ -9,13 +9,13 @@ use super::action::{Action, Fatal, Warning};
 use super::config::ReplicaConfig;
 use super::context::Context;
 use super::log::{Log, LogEntry, NotContiguous};
-use super::past::Past;
+use super::meta::ReplicaMeta;
 use super::plant::{Plant, Plants};
+use crate::wire::address::MemberAddress;
 use crate::wire::compat::{self, leader_of};
 use crate::wire::history::{History, Position, StartedView, Timeline};
 use crate::wire::info::Version;
-use crate::wire::place::Place;
-use crate::wire::voters::Electorate;
+use crate::wire::voters::Voters;
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -32,9 +32,9 @@ pub enum Role {
 #[derive(Debug)]
 pub struct State {
     me: ReplicaId,
-    founders: usize,
+    initial_voters: usize,
     /// Planted bugs break the invariants, and the simulator's checkers must find the consequences without help.
-    has_plants: bool,
+    has_planted_bugs: bool,
     role: Role,
     view: View,
     leader: ReplicaId,
@@ -49,10 +49,10 @@ pub struct State {
     /// Local reads wait for this op. `None` from a restart until the replica joins a view.
     load_target: Option<OpNumber>,
     /// The last committed voter change.
-    committed_voters: Option<Electorate>,
+    committed_voters: Option<Voters>,
     /// The latest voter change that a peer has applied.
-    reported_voters: Option<Electorate>,
-    past: Past,
+    reported_voters: Option<Voters>,
+    meta: ReplicaMeta,
     history: History,
 }
 
@@ -63,8 +63,8 @@ impl State {
         let (view, last_normal_view) = views.unwrap_or_default();
         Self {
             me: config.me,
-            founders: config.members,
-            has_plants: config.plants != Plants::NONE,
+            initial_voters: config.members,
+            has_planted_bugs: config.plants != Plants::NONE,
             role: Role::Forming,
             view,
             leader: leader_of(view, config.members),
@@ -76,7 +76,7 @@ impl State {
             load_target: views.is_none().then_some(OpNumber(0)),
             committed_voters: None,
             reported_voters: None,
-            past: config.past.clone(),
+            meta: config.past.clone(),
             history: History::clone(&config.past.history),
         }
     }
@@ -84,14 +84,14 @@ impl State {
     /// Lets a test skip the steps that lead to a state.
     #[cfg(test)]
     pub fn unchecked(&mut self) -> &mut Self {
-        self.has_plants = true;
+        self.has_planted_bugs = true;
         self
     }
 
     #[track_caller]
     #[inline]
     fn require(&self, holds: bool, invariant: &str) {
-        assert!(holds || self.has_plants, "{invariant} ({:?} in view {})", self.role, self.view);
+        assert!(holds || self.has_planted_bugs, "{invariant} ({:?} in view {})", self.role, self.view);
     }
 
     pub fn set_role(&mut self, role: Role) {
@@ -193,11 +193,11 @@ impl State {
         if self.last_op() == OpNumber(0) {
             // It may have heard these from a member with another history.
             self.history = History::default();
-            self.past.places.rewind(OpNumber(0));
+            self.meta.addresses.rewind(OpNumber(0));
         }
         self.history.rewind(timeline.start);
         (self.history.committed, self.reported_voters) = (timeline.start, None);
-        self.update_past(ctx, |past| past.enter_timeline(timeline));
+        self.update_meta(ctx, |meta| meta.enter_timeline(timeline));
     }
 
     #[inline]
@@ -218,29 +218,29 @@ impl State {
     }
 
     /// Changes the stored metadata. The driver executes no further action until it is on disk.
-    pub fn update_past(&mut self, ctx: &mut Context, change: impl FnOnce(&mut Past)) {
-        change(&mut self.past);
-        ctx.push(Action::SavePast(self.past.clone()));
+    pub fn update_meta(&mut self, ctx: &mut Context, change: impl FnOnce(&mut ReplicaMeta)) {
+        change(&mut self.meta);
+        ctx.push(Action::SavePast(self.meta.clone()));
     }
 
     /// Takes the voters from the committed log or the `applied` state. Also stores them, for an incarnation that has no log.
-    pub fn set_committed_voters(&mut self, ctx: &mut Context, applied: Option<Electorate>) {
-        let known = [self.committed_voters, self.log.electorate_at(self.commit), applied];
+    pub fn set_committed_voters(&mut self, ctx: &mut Context, applied: Option<Voters>) {
+        let known = [self.committed_voters, self.log.voters_at(self.commit), applied];
         let latest = known.into_iter().flatten().max_by_key(|voters| voters.since);
         if std::mem::replace(&mut self.committed_voters, latest) != latest
             && let Some(latest) = latest
-            && self.past.electorate().is_none_or(|stored| stored.since < latest.since)
+            && self.meta.voters().is_none_or(|stored| stored.since < latest.since)
         {
-            self.update_past(ctx, |past| past.set_voters(latest));
+            self.update_meta(ctx, |meta| meta.set_voters(latest));
             if let Some(voter) =
-                latest.voters().difference(ReplicaSet::all(ctx.config.everybody())).iter().next()
+                latest.voters().difference(ReplicaSet::all(ctx.config.member_count())).iter().next()
             {
                 ctx.warn(Warning::UnknownVoter(voter));
             }
         }
     }
 
-    pub fn report_voters(&mut self, voters: Electorate) {
+    pub fn report_voters(&mut self, voters: Voters) {
         if voters.size() > 0 && voters.since > self.reported_voters.map_or(OpNumber(0), |known| known.since) {
             self.reported_voters = Some(voters);
         }
@@ -255,11 +255,11 @@ impl State {
     pub fn learn_addresses<'a>(
         &mut self,
         ctx: &mut Context,
-        places: impl IntoIterator<Item = &'a Place>,
+        addresses: impl IntoIterator<Item = &'a MemberAddress>,
     ) -> bool {
-        let has_changed = self.past.places.learn(places);
+        let has_changed = self.meta.addresses.merge(addresses);
         if has_changed {
-            self.update_past(ctx, |_| ());
+            self.update_meta(ctx, |_| ());
             ctx.push(Action::FollowPlaces);
         }
         has_changed
@@ -320,7 +320,7 @@ impl State {
     }
 
     pub fn leader_of(&self, view: View) -> ReplicaId {
-        leader_of(view, self.founders)
+        leader_of(view, self.initial_voters)
     }
 
     /// Whether this replica leads the current view, or will once the view starts.
@@ -364,8 +364,8 @@ impl State {
         self.durable.unwrap_or(self.last_op())
     }
 
-    pub fn past(&self) -> &Past {
-        &self.past
+    pub fn meta(&self) -> &ReplicaMeta {
+        &self.meta
     }
 
     pub fn history(&self) -> &History {
@@ -374,7 +374,7 @@ impl State {
 
     /// Whether a later view is known to have started.
     pub fn is_obsolete(&self, view: View) -> bool {
-        Some(view) < self.history.last_view() || view < self.past.timeline.view
+        Some(view) < self.history.last_view() || view < self.meta.timeline.view
     }
 
     /// Whether this replica can be the first to start the current view.
@@ -390,7 +390,7 @@ impl State {
 
     /// The group's protocol version.
     pub fn version(&self) -> Version {
-        self.past.protocol_version.unwrap_or(self.view_version())
+        self.meta.protocol_version.unwrap_or(self.view_version())
     }
 
     /// The version whose election and ordering rules hold in the current view. All members of a view agree on it, whereas they learn the
@@ -399,17 +399,17 @@ impl State {
         compat::version_of(self.view)
     }
 
-    pub fn committed_voters(&self) -> Electorate {
-        self.committed_voters.unwrap_or_else(|| Electorate::founders(self.founders))
+    pub fn committed_voters(&self) -> Voters {
+        self.committed_voters.unwrap_or_else(|| Voters::initial(self.initial_voters))
     }
 
     /// Whose acknowledgements count for `op`. A change counts as soon as it is in the log, committed or not (M1).
-    pub fn voters_at(&self, op: OpNumber) -> Electorate {
-        self.log.electorate_at(op).unwrap_or_else(|| self.committed_voters())
+    pub fn voters_at(&self, op: OpNumber) -> Voters {
+        self.log.voters_at(op).unwrap_or_else(|| self.committed_voters())
     }
 
     /// The current voters. A replica that lacks committed ops relies on its stored metadata and on its peers.
-    pub fn voters(&self) -> Electorate {
+    pub fn voters(&self) -> Voters {
         let is_behind = self.role == Role::ViewChange && self.last_op() < self.history.committed.op;
         if is_behind || matches!(self.role, Role::Forming | Role::Recovering) {
             self.latest_voters()
@@ -418,11 +418,11 @@ impl State {
         }
     }
 
-    fn latest_voters(&self) -> Electorate {
-        let others = [self.past.electorate(), self.reported_voters].into_iter().flatten();
+    fn latest_voters(&self) -> Voters {
+        let others = [self.meta.voters(), self.reported_voters].into_iter().flatten();
         others.fold(
             self.voters_at(self.last_op()),
-            |one, other| if other.since > one.since { other } else { one },
+            |latest, other| if other.since > latest.since { other } else { latest },
         )
     }
 
@@ -433,7 +433,7 @@ impl State {
 
     /// Whether others may rely on a promise by `member`. Once voters can change, that is true of learners too (M4).
     pub fn may_have_promised(&self, member: ReplicaId) -> bool {
-        self.view_version().has_dynamic_voters() || member.index() < self.founders
+        self.view_version().has_dynamic_voters() || member.index() < self.initial_voters
     }
 
     /// Once voters can change, every member takes part, because it may be a voter without knowing it.
@@ -441,15 +441,15 @@ impl State {
         self.view_version().has_dynamic_voters() || self.may_be_voter(self.me)
     }
 
-    /// The first view from `least` on whose leader is a voter other than `except`.
-    pub fn view_from(&self, least: View, except: Option<ReplicaId>) -> View {
-        let mut views = (0..=MEMBERS_MAX as u64).map(|ahead| View(least.0.saturating_add(ahead)));
+    /// The first view from `lowest` on whose leader is a voter other than `except`.
+    pub fn view_from(&self, lowest: View, except: Option<ReplicaId>) -> View {
+        let mut views = (0..=MEMBERS_MAX as u64).map(|ahead| View(lowest.0.saturating_add(ahead)));
         let is_suitable = |view: &View| {
             let leader = self.leader_of(*view);
             Some(leader) != except
                 && (!compat::version_of(*view).has_dynamic_voters() || self.voters().has(leader))
         };
-        views.find(is_suitable).unwrap_or(least)
+        views.find(is_suitable).unwrap_or(lowest)
     }
 
     /// Enough of the following views to include one for each other member.
@@ -458,6 +458,6 @@ impl State {
     }
 
     pub fn next_view(&self) -> View {
-        self.view_from(self.view.next().max(self.past.timeline.view), None)
+        self.view_from(self.view.next().max(self.meta.timeline.view), None)
     }
 }

@@ -1,4 +1,4 @@
-//! How a replica is: what `StatusReply` carries as JSON, and what tests compare.
+//! A replica's status, which `StatusReply` carries as JSON.
 
 use crate::digest::Digest;
 use electrode::types::{OpNumber, ReplicaId, View};
@@ -23,21 +23,21 @@ pub enum RoleName {
     Stopped,
 }
 
-/// A replica's state in numbers.
+/// A replica's status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// Own index.
+    /// This replica's ID.
     pub id: ReplicaId,
     /// Current view.
     pub view: View,
     /// Last view in which this replica was in normal operation (U4).
     pub last_normal_view: View,
-    /// What it is doing.
+    /// Current role.
     pub role: RoleName,
-    /// It has no vote.
+    /// Whether this replica is a learner.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub observes: bool,
-    /// Who votes, as far as this replica knows, if that ever changed; else those that founded the group.
+    /// The voters known to this replica; `None` if they have never changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub voters: Option<Vec<ReplicaId>>,
     /// Leader of the view.
@@ -56,33 +56,33 @@ pub struct Status {
     pub log_bytes: u64,
     /// Keys in the store.
     pub keys: u64,
-    /// Memory that the state takes, about; 0 if that is not known.
+    /// Approximate size of the state; 0 if it is unknown.
     #[serde(default)]
     pub state_bytes: u64,
-    /// What it may take; the least of all members' at the leader, else the own.
+    /// The limit on that size: the lowest of all voters at the leader, and otherwise this replica's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state_bytes_max: Option<u64>,
-    /// Writes refused because it takes that much.
+    /// Writes rejected because of that limit.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub refused_writes: u64,
     /// Client sessions known.
     pub client_sessions: u64,
-    /// Since this op, at the latest, this replica and one that led it differ.
+    /// The first op at which this replica is known to differ from a leader.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub diverged: Option<OpNumber>,
-    /// The state that it fetches from another replica.
+    /// The progress of an incoming snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transfer: Option<Transfer>,
-    /// Events so far.
+    /// Event counters.
     pub counters: Counters,
 }
 
-/// A state on its way.
+/// The progress of a snapshot transfer.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {
-    /// What has arrived.
+    /// Bytes received.
     pub bytes: u64,
-    /// All of it.
+    /// Size of the snapshot.
     pub of_bytes: u64,
 }
 
@@ -90,47 +90,47 @@ fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// Events since the replica was made.
+/// Event counts since the replica started.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Counters {
     /// Requests that arrived.
     pub requests: u64,
-    /// ... that were accepted and will get an op.
+    /// Writes admitted to the log.
     pub requests_accepted: u64,
-    /// ... that were answered from the client table.
+    /// Retries answered from the client table.
     pub requests_cached: u64,
-    /// ... that were in flight already.
+    /// Retries of writes that were still in flight.
     pub requests_in_flight: u64,
-    /// ... that were older than what their session did since.
+    /// Requests older than their session's latest.
     pub requests_stale: u64,
-    /// ... of a session that is not known.
+    /// Requests of unknown or evicted sessions.
     pub requests_session_unknown: u64,
-    /// ... that made no sense.
+    /// Invalid requests.
     pub requests_bad: u64,
     /// Reads accepted; they take no op.
     pub reads: u64,
-    /// ... of these answered by the leader's lease, without a round.
+    /// Reads served under the leader's lease.
     pub reads_by_lease: u64,
-    /// Reads that this replica answered as a follower, by a quorum's tails.
+    /// Quorum reads served as a follower.
     #[serde(skip_serializing_if = "is_zero")]
     pub reads_by_tails: u64,
-    /// Questions that this took.
+    /// Queries sent for those quorum reads.
     #[serde(skip_serializing_if = "is_zero")]
     pub tail_questions: u64,
-    /// Ops that do nothing but prove reads, or commit what was inherited.
+    /// No-ops ordered, for example to confirm reads or to commit inherited ops.
     pub barriers: u64,
-    /// ... told to try again.
+    /// Requests rejected with `TryAgain`.
     pub requests_try_again: u64,
-    /// ... told to ask the leader.
+    /// Requests redirected to the leader.
     pub requests_not_leader: u64,
     /// Prepares broadcast.
     pub prepares: u64,
-    /// Batches sent again because time passed.
+    /// Batches retransmitted after a timeout.
     pub resends: u64,
-    /// Batches sent again because a follower asked.
+    /// Batches sent from the log to a follower that lacked them.
     pub repairs: u64,
-    /// NeedPrepares sent.
+    /// Requests for missing ops sent to the leader.
     pub repairs_asked: u64,
     /// Commit notices broadcast.
     pub commit_notices: u64,
@@ -138,11 +138,11 @@ pub struct Counters {
     pub batches_logged: u64,
     /// Views that this replica left for a higher one.
     pub view_changes: u64,
-    /// Views that this replica gave up as their leader, for want of a quorum.
+    /// Times that this leader stepped down without being asked to.
     pub steps_down: u64,
-    /// Recoveries that came to an end.
+    /// Completed recoveries.
     pub recoveries: u64,
-    /// Snapshots taken over because the leader's log began too late.
+    /// Snapshots installed because the leader had compacted the missing ops.
     pub catch_ups: u64,
     /// Snapshots that could not be used, and were fetched again.
     pub snapshots_refused: u64,

@@ -27,7 +27,7 @@ const SHORT_TIMEOUT_NS: u64 = 1000 * MS;
 /// A clock confirms the extrapolated time if they differ by no more than this.
 const AGREEMENT_MS: u64 = 50;
 /// A clock that shows less was never set.
-const LEAST_MS: u64 = 1_000_000_000_000;
+const MIN_VALID_MS: u64 = 1_000_000_000_000;
 
 /// `replicated` in the methods is the time of the last applied batch.
 #[derive(Debug, Default)]
@@ -70,7 +70,7 @@ impl ClusterTime {
     /// The cluster time by the monotonic clock, or 0. It is too early if the last batch was applied late, as in a replay.
     pub fn extrapolated_ms(&self, now: u64) -> u64 {
         let (time_ms, at) = self.latest;
-        if time_ms < LEAST_MS { 0 } else { time_ms.saturating_add((now - at) / MS) }
+        if time_ms < MIN_VALID_MS { 0 } else { time_ms.saturating_add((now - at) / MS) }
     }
 
     fn is_confirmed(&self) -> bool {
@@ -93,9 +93,9 @@ impl ClusterTime {
     fn advance(&mut self, ctx: &Context, state: &State, peers: &mut Peers, replicated: u64) -> u64 {
         let (now, voters, extrapolated_ms) = (ctx.now, state.voters(), self.extrapolated_ms(ctx.now));
         let (known, origins) = medians(ctx, peers, voters.voters());
-        let shown = |origin: i64| u64::try_from(origin.saturating_add((now / MS) as i64)).unwrap_or(0);
+        let clock_ms = |origin: i64| u64::try_from(origin.saturating_add((now / MS) as i64)).unwrap_or(0);
         let ([low, high], has_quorum) =
-            (origins.map_or([0; 2], |origins| origins.map(shown)), voters.is_quorum(known));
+            (origins.map_or([0; 2], |origins| origins.map(clock_ms)), voters.is_quorum(known));
         let quorum_cannot_report = || {
             let old = peers
                 .responsive(ctx)
@@ -105,27 +105,27 @@ impl ClusterTime {
         };
         let timeout_ns = if has_quorum {
             ctx.config.leader_timeout_ns.min(SHORT_TIMEOUT_NS)
-        } else if !self.is_confirmed() && (replicated < LEAST_MS || quorum_cannot_report()) {
+        } else if !self.is_confirmed() && (replicated < MIN_VALID_MS || quorum_cannot_report()) {
             SHORT_TIMEOUT_NS
         } else {
             TIMEOUT_NS
         };
         let time =
             self.leading.get_or_insert(LeaderTime { started_at: now, at: now, ms: 0, is_confirmed: false });
-        time.is_confirmed |= ctx.planted(Plant::T1) && replicated >= LEAST_MS;
+        time.is_confirmed |= ctx.planted(Plant::T1) && replicated >= MIN_VALID_MS;
         time.ms = time.ms.max(replicated);
         // Only whole steps count, or frequent calls would stop the time.
         let steps = (now - time.at) / (2 * MS);
         time.at += steps * 2 * MS;
         let mut running = time.ms.saturating_add(2 * steps);
         let timed_out = now - time.started_at >= timeout_ns;
-        let mut may_jump = low < LEAST_MS || has_quorum || timed_out;
+        let mut may_jump = low < MIN_VALID_MS || has_quorum || timed_out;
         if !time.is_confirmed {
             running = running.max(extrapolated_ms);
             let agrees = running.abs_diff(low) <= AGREEMENT_MS;
             // The clocks disagree on both sides of the running time, so one more report could cause a jump.
             let is_split = running > low && high.saturating_sub(running) > AGREEMENT_MS;
-            time.is_confirmed = timed_out || (agrees && low >= LEAST_MS) || (has_quorum && !is_split);
+            time.is_confirmed = timed_out || (agrees && low >= MIN_VALID_MS) || (has_quorum && !is_split);
             may_jump |= time.is_confirmed;
         }
         // The running time breaks a tie. Otherwise one slow clock would hold it back until a missing voter returns.
@@ -136,7 +136,8 @@ impl ClusterTime {
 
     /// Whether this leader may stamp writes. If not, it requests the missing clocks.
     pub fn confirm(&mut self, ctx: &mut Context, state: &State, peers: &mut Peers, replicated: u64) -> bool {
-        if self.is_confirmed() || ctx.wall_clock_ms.max(replicated) < LEAST_MS || ctx.planted(Plant::P25) {
+        if self.is_confirmed() || ctx.wall_clock_ms.max(replicated) < MIN_VALID_MS || ctx.planted(Plant::P25)
+        {
             return true;
         }
         self.now_ms(ctx, state, peers, replicated);

@@ -15,7 +15,7 @@ use electrode::types::{OpNumber, ReplicaId, View};
 use super::executor::BACKLOG_OPS_MAX;
 use super::plant::Plant;
 use super::transfer::Fetch;
-use super::{Context, Departure, Electorate, Intent, NEVER, News, Replica, Role, State};
+use super::{Context, Intent, NEVER, Replica, ReplicaEvent, Role, State, ViewChangeReason, Voters};
 use crate::machine::StateMachine;
 use crate::wire::compat;
 use crate::wire::history::Position;
@@ -44,7 +44,7 @@ pub struct Election {
     timeout_at: u64,
     /// View changes since the last commit.
     attempts: u32,
-    /// Since the last commit, this replica has passed a view on because it was behind.
+    /// Since the last commit, this replica has declined to lead a view because it was behind.
     has_declined: bool,
     /// A committed op that the votes for this view lack, and the last one that was reported.
     lacks: Option<OpNumber>,
@@ -82,7 +82,7 @@ impl Election {
     }
 }
 
-fn own_vote(ctx: &Context, state: &State) -> (Vote, Electorate) {
+fn own_vote(ctx: &Context, state: &State) -> (Vote, Voters) {
     let last_entry = state.log().get(state.last_op()).filter(|_| ctx.planted(Plant::B1));
     let last_normal_view = last_entry.map_or(state.last_normal_view(), |entry| entry.view);
     (
@@ -131,7 +131,7 @@ impl<M: StateMachine> Replica<M> {
         if self.ctx.now >= self.pre_vote.deadline() {
             let may_start = self.may_start_view();
             self.pre_vote.suspect(&mut self.ctx, &self.state, &mut self.peers, may_start);
-            if may_start { self.leave_if_suspected() } else { self.report_unmet_founders() }
+            if may_start { self.leave_if_suspected() } else { self.report_missing_voters() }
         }
     }
 
@@ -139,7 +139,7 @@ impl<M: StateMachine> Replica<M> {
         match view.cmp(&self.state.view()) {
             Ordering::Less => self.send_start_view(from),
             // Announcing that view gets a StartView from its leader, or else completes the others' pre-vote.
-            Ordering::Greater => self.leave_for(view, Departure::Others),
+            Ordering::Greater => self.leave_for(view, ViewChangeReason::Others),
             Ordering::Equal => {
                 self.peers[from].activity.suspected_at = self.ctx.now;
                 self.leader.heartbeat_now(self.ctx.now);
@@ -150,7 +150,7 @@ impl<M: StateMachine> Replica<M> {
 
     fn leave_if_suspected(&mut self) {
         if self.pre_vote.has_passed(&self.ctx, &self.state, &self.peers) && self.may_start_view() {
-            self.leave_for(self.state.next_view(), Departure::Silence);
+            self.leave_for(self.state.next_view(), ViewChangeReason::Silence);
         }
     }
 
@@ -242,7 +242,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Repeats the announcement and the vote for a peer that has only now met this incarnation.
+    /// Repeats the announcement and the vote for a peer that has only now admitted this incarnation.
     pub(super) fn repeat_view_change(&mut self, to: ReplicaId) {
         self.ctx.send(to, announcement(&self.state));
         if to == self.state.leader() {
@@ -263,7 +263,7 @@ impl<M: StateMachine> Replica<M> {
         let now = self.ctx.now;
         match view.cmp(&self.state.view()) {
             Ordering::Less => self.send_start_view(from),
-            Ordering::Greater => self.leave_for(view, Departure::Others),
+            Ordering::Greater => self.leave_for(view, ViewChangeReason::Others),
             Ordering::Equal if self.is_changing_view() => {
                 let is_first = std::mem::replace(&mut self.peers[from].activity.waiting_at, now) == NEVER;
                 if from == self.state.leader() {
@@ -287,19 +287,19 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    pub(super) fn on_do_view_change(&mut self, from: ReplicaId, view: View, vote: (Vote, Electorate)) {
+    pub(super) fn on_do_view_change(&mut self, from: ReplicaId, view: View, vote: (Vote, Voters)) {
         match view.cmp(&self.state.view()) {
             _ if self.state.leader_of(view) != self.ctx.config.me => self.ctx.ignore(),
             Ordering::Less => self.ctx.ignore(),
             // The voter repeats its vote when it hears the announcement.
-            Ordering::Greater => self.leave_for(view, Departure::Others),
+            Ordering::Greater => self.leave_for(view, ViewChangeReason::Others),
             Ordering::Equal if self.is_changing_view() => self.count_vote(from, vote),
             Ordering::Equal => self.send_start_view(from),
         }
     }
 
     /// The best log among a quorum holds every committed op. It also determines who the voters are (M4).
-    fn count_vote(&mut self, from: ReplicaId, vote: (Vote, Electorate)) {
+    fn count_vote(&mut self, from: ReplicaId, vote: (Vote, Voters)) {
         let Self { ctx, state, peers, .. } = self;
         peers[from].activity.waiting_at = ctx.now;
         if !self.election.has_vote || vote.0.last_normal_view >= state.view() {
@@ -317,7 +317,7 @@ impl<M: StateMachine> Replica<M> {
             }
         }
         if ctx.planted(Plant::P21) {
-            voters = Electorate::founders(ctx.config.members);
+            voters = Voters::initial(ctx.config.members);
         }
         if self.election.is_decided()
             || !voters.is_quorum(peers.matching(|peer| peer.activity.vote.is_some()))
@@ -342,7 +342,10 @@ impl<M: StateMachine> Replica<M> {
         }
         if let Some(view) = self.view_of_better_leader(voters, commit) {
             self.election.has_declined = true;
-            self.ctx.report(News::Declines { view: self.state.view(), member: self.state.leader_of(view) });
+            self.ctx.report(ReplicaEvent::Declines {
+                view: self.state.view(),
+                member: self.state.leader_of(view),
+            });
             return self.start_view_change(view);
         }
         let Vote { last_normal_view: origin, last_op, .. } = best;
@@ -350,7 +353,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// If this replica is far behind `commit`: the next view whose leader has voted and could serve much sooner.
-    fn view_of_better_leader(&self, voters: Electorate, commit: OpNumber) -> Option<View> {
+    fn view_of_better_leader(&self, voters: Voters, commit: OpNumber) -> Option<View> {
         let Self { ctx, state, .. } = self;
         let (delay_ns, lag) = (self.apply_delay_ns(commit), commit.0 - state.applied().0);
         if self.election.has_declined || (delay_ns <= ctx.config.leader_timeout_ns && lag <= BACKLOG_OPS_MAX)
@@ -482,7 +485,7 @@ impl<M: StateMachine> Replica<M> {
         if let Some(op) = election.lacks.filter(|_| election.attempts > 2)
             && election.reported_lack.replace(op) != Some(op)
         {
-            ctx.report(News::AwaitsCommitted { op });
+            ctx.report(ReplicaEvent::AwaitsCommitted { op });
         }
         // A member that has not announced the view recently may have moved on.
         let window = if ctx.planted(Plant::S1) { NEVER } else { ctx.config.view_change_timeout_ns };

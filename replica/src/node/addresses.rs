@@ -7,7 +7,7 @@ use electrode::config::placeholder;
 use electrode::types::ReplicaId;
 
 use crate::config::group::Group;
-use crate::wire::place::Places;
+use crate::wire::address::MemberAddresses;
 
 impl Group {
     /// Returns the address that `member` binds if it runs on this host. Nothing is sent.
@@ -39,7 +39,7 @@ impl Group {
     }
 }
 
-/// Puts `bound` in the place of member `me`, and placeholders in the places of unresolved members.
+/// Substitutes `bound` for member `me`, and placeholders for unresolved members.
 pub(super) fn for_endpoint(advertised: &[SocketAddr], me: usize, bound: SocketAddr) -> Vec<SocketAddr> {
     let translate = |(member, address): (usize, &SocketAddr)| match address {
         _ if member == me => bound,
@@ -51,13 +51,17 @@ pub(super) fn for_endpoint(advertised: &[SocketAddr], me: usize, bound: SocketAd
 
 /// Leaves a member unresolved if only the log has an address for it, and another member now has that address.
 /// Conflicts between explicit addresses remain, so that the endpoint rejects them.
-pub(super) fn drop_reassigned(members: &mut [SocketAddr], listed: &[SocketAddr], places: &Places) {
-    let (located, removed) = (members.to_vec(), places.removed());
+pub(super) fn drop_reassigned(
+    members: &mut [SocketAddr],
+    listed: &[SocketAddr],
+    logged_addresses: &MemberAddresses,
+) {
+    let (resolved, removed) = (members.to_vec(), logged_addresses.removed());
     for (member, unresolved) in listed.iter().enumerate().filter(|(_, address)| address.ip().is_unspecified())
     {
-        let mut others =
-            (0..located.len()).filter(|other| *other != member && !removed.contains(ReplicaId(*other as u8)));
-        if others.any(|other| located[other] == located[member]) {
+        let mut others = (0..resolved.len())
+            .filter(|other| *other != member && !removed.contains(ReplicaId(*other as u8)));
+        if others.any(|other| resolved[other] == resolved[member]) {
             members[member] = *unresolved;
         }
     }
@@ -70,42 +74,49 @@ mod tests {
     use super::*;
 
     /// Host 0 stands for an unresolved name.
-    fn at(host: u8) -> SocketAddr {
+    fn addr(host: u8) -> SocketAddr {
         ([host; 4], 7100).into()
     }
 
-    fn log(places: &mut Places, member: u8, address: SocketAddr, is_removal: bool) {
-        let place = places.next(ReplicaId(member), OpNumber(places.sum() + 1), Some(address), address);
-        places.learn([&if is_removal { place.into_tombstone() } else { place }]);
+    fn log(logged_addresses: &mut MemberAddresses, member: u8, address: SocketAddr, is_removal: bool) {
+        let entry = logged_addresses.next(
+            ReplicaId(member),
+            OpNumber(logged_addresses.sum() + 1),
+            Some(address),
+            address,
+        );
+        logged_addresses.merge([&if is_removal { entry.into_tombstone() } else { entry }]);
     }
 
-    fn locate(places: &Places, listed: [u8; 3]) -> Vec<SocketAddr> {
-        let mut members = places.locate(&listed.map(at));
-        drop_reassigned(&mut members, &listed.map(at), places);
+    fn resolve(logged_addresses: &MemberAddresses, listed: [u8; 3]) -> Vec<SocketAddr> {
+        let mut members = logged_addresses.resolve(&listed.map(addr));
+        drop_reassigned(&mut members, &listed.map(addr), logged_addresses);
         members
     }
 
     #[test]
-    fn an_unresolved_member_keeps_its_logged_address_until_another_has_it() {
-        let mut places = Places::default();
-        log(&mut places, 2, at(3), false);
-        assert_eq!(locate(&places, [1, 2, 0]), [1, 2, 3].map(at));
+    fn unresolved_member_keeps_logged_address_until_reassigned() {
+        let mut logged_addresses = MemberAddresses::default();
+        log(&mut logged_addresses, 2, addr(3), false);
+        assert_eq!(resolve(&logged_addresses, [1, 2, 0]), [1, 2, 3].map(addr));
         for listed in [[1, 3, 0], [3, 2, 0], [1, 3, 4], [1, 3, 3]] {
-            assert_eq!(locate(&places, listed), listed.map(at));
+            assert_eq!(resolve(&logged_addresses, listed), listed.map(addr));
         }
-        log(&mut places, 1, at(3), false);
-        assert_eq!(locate(&places, [1, 0, 0]), [1, 0, 0].map(at));
-        log(&mut places, 1, at(3), true);
-        assert_eq!(locate(&places, [1, 0, 0]), [1, 0, 3].map(at));
+        log(&mut logged_addresses, 1, addr(3), false);
+        assert_eq!(resolve(&logged_addresses, [1, 0, 0]), [1, 0, 0].map(addr));
+        log(&mut logged_addresses, 1, addr(3), true);
+        assert_eq!(resolve(&logged_addresses, [1, 0, 0]), [1, 0, 3].map(addr));
     }
 
     #[test]
     fn a_logged_placeholder_or_wildcard_is_usable_and_never_overrides_dns() {
-        for (logged, is_removal) in [(placeholder(at(1), 2), false), (at(0), true)] {
-            let mut places = Places::default();
-            log(&mut places, 2, logged, is_removal);
-            assert_eq!(locate(&places, [1, 2, 3]), [1, 2, 3].map(at));
-            for members in [locate(&places, [1, 2, 0]), places.locate(&[at(1), at(2)])] {
+        for (logged, is_removal) in [(placeholder(addr(1), 2), false), (addr(0), true)] {
+            let mut logged_addresses = MemberAddresses::default();
+            log(&mut logged_addresses, 2, logged, is_removal);
+            assert_eq!(resolve(&logged_addresses, [1, 2, 3]), [1, 2, 3].map(addr));
+            for members in
+                [resolve(&logged_addresses, [1, 2, 0]), logged_addresses.resolve(&[addr(1), addr(2)])]
+            {
                 for me in 0..2 {
                     let targets = for_endpoint(&members, me, members[me]);
                     electrode::config::EndpointConfig::new(targets, ReplicaId(me as u8)).validate().unwrap();

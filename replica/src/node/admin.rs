@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::driver::handover::TransferError;
+use super::driver::leadership_transfer::TransferError;
 use super::probes::Probes;
 use super::process::Leaving;
 use super::safe_to_stop::{NotSafe, StopCheck};
@@ -28,7 +28,7 @@ pub struct Admin {
     pub(super) queue: Arc<Queue>,
     pub(super) probes: Probes,
     pub(super) timers: Arc<Timers>,
-    /// What the node's status tells the other members.
+    /// The stop announcement in the node's status.
     pub(super) leaving: Arc<Mutex<Leaving>>,
 }
 
@@ -92,7 +92,7 @@ impl Admin {
     /// # Errors
     /// As for [`BackupSource::group`].
     pub fn backup(&self) -> Result<BackupSource, BackupError> {
-        let source = BackupSource::of_group(self.probes.client.group.clone())?;
+        let source = BackupSource::from_group(self.probes.client.group.clone())?;
         source.warnings().iter().for_each(|warning| self.send(Command::Warn(warning.clone())));
         Ok(source)
     }

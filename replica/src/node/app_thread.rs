@@ -6,12 +6,12 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel, sync_channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use super::driver::{Notice, Operator};
+use super::driver::{Notice, NoticeCallback};
 
-/// Notices that wait for the callback. Further ones are counted and dropped.
+/// The capacity of the callback's queue. Further notices are counted and dropped.
 const NOTICES_MAX: usize = 1024;
 
-/// Dropping it detaches the thread.
+/// A thread that can be joined with a timeout. Dropping the handle detaches it.
 pub(super) struct AppThread<T> {
     thread: Option<JoinHandle<T>>,
     /// Disconnects when the thread ends.
@@ -37,7 +37,7 @@ impl<T: Send + 'static> AppThread<T> {
 
 /// Moves a callback to a thread, which ends when the returned sender and its clones are dropped.
 pub(super) fn forward_notices(
-    mut callback: Box<Operator>,
+    mut callback: Box<NoticeCallback>,
 ) -> io::Result<(impl FnMut(Notice<'_>) + Clone + Send, AppThread<()>)> {
     let (queue, notices) = sync_channel::<(u64, bool, String)>(NOTICES_MAX);
     let thread = AppThread::spawn("electrode-notices".into(), move || {

@@ -1,4 +1,4 @@
-//! What a node is started with.
+//! [`Builder`], which configures and starts a node.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -16,7 +16,7 @@ use super::opening::{OpenError, Opened};
 use crate::client::session;
 use crate::config::LOSS_WINDOW_MS;
 use crate::config::group::Group;
-use crate::storage::Empty;
+use crate::storage::IfEmpty;
 
 /// Starts the node's thread. The closure hides the type of the state machine, so that calls to it need no dynamic dispatch.
 type Launcher = dyn FnOnce(Opened, NodeOptions, session::Group) -> Result<RawNode, OpenError> + Send;
@@ -51,14 +51,14 @@ pub struct Builder<N> {
     pub(super) id: u8,
     pub(super) data_dir: Option<PathBuf>,
     pub(super) kernel_logs: PathBuf,
-    pub(super) empty: Empty,
+    pub(super) if_empty: IfEmpty,
     pub(super) backup: Option<PathBuf>,
-    pub(super) begins_with_all: bool,
+    pub(super) waits_for_all: bool,
     pub(super) state_bytes_max: Option<u64>,
     pub(super) loss_window: Option<Duration>,
     pub(super) is_on_disk: bool,
     pub(super) one_machine: bool,
-    pub(super) answers_again: bool,
+    pub(super) read_cache: bool,
     pub(super) keys: Option<KeySource>,
     pub(super) endpoint: Option<Box<ChangeEndpoint>>,
     pub(super) node: NodeOptions,
@@ -72,15 +72,15 @@ impl<N> Builder<N> {
             group,
             id,
             data_dir: None,
-            kernel_logs: electrode::kept::DIR.into(),
-            empty: Empty::Wrong,
+            kernel_logs: electrode::pinned_log::DIR.into(),
+            if_empty: IfEmpty::Wrong,
             backup: None,
-            begins_with_all: true,
+            waits_for_all: true,
             state_bytes_max: None,
             loss_window: None,
             is_on_disk: false,
             one_machine: false,
-            answers_again: false,
+            read_cache: false,
             keys: None,
             endpoint: None,
             node: NodeOptions::default(),
@@ -101,14 +101,14 @@ impl<N> Builder<N> {
     /// a missing directory.
     #[must_use]
     pub fn bootstrap(self, first_start: bool) -> Self {
-        Self { empty: if first_start { Empty::New } else { self.empty }, ..self }
+        Self { if_empty: if first_start { IfEmpty::New } else { self.if_empty }, ..self }
     }
 
     /// Starts this member as the replacement for one whose data directory is lost. The lost member must never
     /// run again.
     #[must_use]
     pub fn replaces_lost(self, is_lost: bool) -> Self {
-        Self { empty: if is_lost { Empty::Lost } else { self.empty }, ..self }
+        Self { if_empty: if is_lost { IfEmpty::Lost } else { self.if_empty }, ..self }
     }
 
     /// Applies the decision of [`Startup::wait`](crate::Startup::wait).
@@ -146,7 +146,7 @@ impl<N> Builder<N> {
     /// belonged to the group; otherwise their data is lost.
     #[must_use]
     pub fn without_missing(self, without_missing: bool) -> Self {
-        Self { begins_with_all: !without_missing, ..self }
+        Self { waits_for_all: !without_missing, ..self }
     }
 
     /// Overrides `state_bytes_max`, the state's memory limit. The default is a quarter of the available
@@ -172,10 +172,10 @@ impl<N> Builder<N> {
     /// Enables the kernel read cache, from which the leader serves repeated queries of clients in other
     /// processes. The application must supply cache keys ([`App::ground`](crate::App::ground)). The cache
     /// takes 6 MiB of locked memory.
-    #[doc(alias = "read_cache", alias = "kernel_reads")]
+    #[doc(alias = "kernel_reads")]
     #[must_use]
-    pub fn answers_again(self, answers_again: bool) -> Self {
-        Self { answers_again, ..self }
+    pub fn read_cache(self, read_cache: bool) -> Self {
+        Self { read_cache, ..self }
     }
 
     /// Limits this node's requests in flight; further requests wait. By default, the group's capacity is
@@ -204,8 +204,8 @@ impl<N> Builder<N> {
     /// may block, use the node or panic. Beyond 1,024 waiting messages, the node drops and counts them.
     #[doc(alias = "events", alias = "logging")]
     #[must_use]
-    pub fn notices(self, hear: impl FnMut(Notice<'_>) + Send + 'static) -> Self {
-        Self { node: NodeOptions { notices: Some(Box::new(hear)), ..self.node }, ..self }
+    pub fn notices(self, callback: impl FnMut(Notice<'_>) + Send + 'static) -> Self {
+        Self { node: NodeOptions { notices: Some(Box::new(callback)), ..self.node }, ..self }
     }
 
     /// Appends a hint, such as a command of your program, to each warning that recommends a [`Remedy`].
@@ -254,7 +254,7 @@ impl<N: From<RawNode>> Builder<N> {
     /// Returns an [`OpenError`] if the ID or configuration is invalid, or if the key file, data directory or
     /// address is unusable. An empty directory requires [`Self::bootstrap`], [`Self::restore`] or [`Self::replaces_lost`].
     pub fn start(mut self) -> Result<N, OpenError> {
-        let launch = self.launcher.take().expect("only an `Opening` has none");
+        let launch = self.launcher.take().expect("a node's builder has a launcher");
         let (options, id) = (std::mem::take(&mut self.node), usize::from(self.id));
         let clients = session::Group::new(&self.group).reading_at(self.group.follower_reads.then_some(id));
         // Clients get the key even if this member requires none, because others may require it already.

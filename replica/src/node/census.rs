@@ -1,4 +1,4 @@
-//! The sockets of a [`Census`].
+//! The network side of a [`Census`], in which a member with an empty directory asks whether its group has ever run (D16).
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -18,11 +18,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) struct CensusDriver {
     /// Responds at this member's own address.
     server: UdpSocket,
-    /// Asks from another port, because replicas encrypt with the members' key what they send to a member's address.
+    /// Sends requests from another port, because packets to a member's address are encrypted with the members' key.
     client: UdpSocket,
     me: ReplicaId,
     census: Census,
-    since: Instant,
+    started_at: Instant,
 }
 
 impl CensusDriver {
@@ -36,12 +36,12 @@ impl CensusDriver {
             server,
             client,
             me: config.me,
-            since: Instant::now(),
+            started_at: Instant::now(),
             census: Census::new(config, random_id()),
         })
     }
 
-    /// Asks and responds until the member can start or `deadline` has passed.
+    /// Exchanges requests and responses until the member can start or `deadline` has passed.
     pub fn run(&mut self, group: &Group, may_bootstrap: bool, deadline: Instant) -> io::Result<Finding> {
         let (mut out, mut buffer, mut send_at) = (Vec::new(), [0; 2048], Instant::now());
         let members = group.members().len();
@@ -56,7 +56,7 @@ impl CensusDriver {
                 send_at = Instant::now() + RESEND_INTERVAL;
             }
             let received = self.client.recv_from(&mut buffer).or_else(|_| self.server.recv_from(&mut buffer));
-            let now = self.since.elapsed().as_nanos() as u64;
+            let now = self.started_at.elapsed().as_nanos() as u64;
             if let Some((length, from)) = ignore_transient(received)? {
                 if let Some(sender) = group.claimed_sender(&buffer[..length]) {
                     self.census.on_contact(now, sender, members);

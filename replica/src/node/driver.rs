@@ -1,20 +1,20 @@
-//! One driver for both backends: the endpoint's events go into the replica, its actions come back out.
+//! The driver, which feeds the endpoint's events to the replica and executes the replica's actions.
 //!
-//! A single thread polls, acts and sleeps. How long a follower sleeps is what keeps it cheap: while the
-//! kernel acknowledges for it, it looks at the log a few hundred times a second whatever the load.
+//! One thread polls, acts and sleeps. While the kernel acknowledges for a follower, its driver polls the log
+//! only a few hundred times per second at any load, which keeps followers cheap.
 
 mod actions;
-mod answers;
+mod addresses;
 mod background;
 mod diagnostics;
 mod events;
-pub(super) mod handover;
 mod inbox;
+pub(super) mod leadership_transfer;
 pub(super) mod local;
+mod membership;
 mod pacing;
 mod path_mtu;
 mod persistence;
-mod places;
 mod read_cache;
 mod recovery;
 mod reload;
@@ -22,9 +22,9 @@ mod run;
 #[cfg(feature = "simulation")]
 mod slow_machine;
 pub(super) mod standby;
+mod status;
 mod tick;
 mod timer;
-mod votes;
 mod work;
 
 use std::net::SocketAddr;
@@ -33,20 +33,20 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
-use electrode::{Endpoint, Patience};
+use electrode::{Endpoint, WakePolicy};
 
 use self::diagnostics::Diagnostics;
 use self::events::Events;
 pub(super) use self::events::Hints;
-pub use self::events::{Notice, Operator, Remedy};
+pub use self::events::{Notice, NoticeCallback, Remedy};
 use self::inbox::Inbox;
 pub use self::inbox::Observer;
 use self::local::Local;
 use self::pacing::SnapshotPacer;
-use self::persistence::{EventSink, Saving};
+use self::persistence::{EventSink, MetadataWrites};
 use self::read_cache::ReadCache;
 use self::reload::Reloader;
-use self::tick::{FollowerLoad, until_turn};
+use self::tick::{FollowerLoad, until_next_poll};
 use self::timer::StepTimer;
 use self::work::{Host, Tasks, run_work, work_and_send};
 use super::local::LocalTransport;
@@ -54,31 +54,34 @@ use crate::client::calls::Calls;
 use crate::client::queue::lock;
 use crate::client::session;
 use crate::core::plant::{Plant, Plants};
-use crate::core::{About, Fatal, Replica};
+use crate::core::{EventFields, Fatal, Replica};
 use crate::machine::StateMachine;
+use crate::node::metrics::Monitor;
 use crate::node::process::Leaving;
-use crate::node::vitals::Monitor;
 use crate::on_disk::Directories;
 use crate::storage::encoder::{Encoder, ThreadEncoder};
 use crate::storage::{KernelLog, Storage, StorageError};
 
-/// Datagrams taken between two looks at the replica's actions.
-const POLL_BUDGET: usize = 256;
-/// Longest sleep: signals are noticed within it.
-const SLEEP_MAX: Duration = Duration::from_millis(100);
-/// A follower is woken before its tick when this part of the kernel log is full.
-const LOG_PART: u64 = 4;
+#[doc(hidden)]
+pub use crate::compat::node_driver::*;
 
-/// Why a replica ends.
+/// The maximum number of datagrams received before the replica's actions are executed.
+const POLL_BUDGET: usize = 256;
+/// The longest sleep, which bounds the time to notice a signal.
+const SLEEP_MAX: Duration = Duration::from_millis(100);
+/// A follower is woken before its tick once 1/n of the kernel log is full.
+const LOG_WAKE_DIVISOR: u64 = 4;
+
+/// An error that stops a replica.
 #[derive(Debug, thiserror::Error)]
 pub enum DriverError {
     /// The endpoint failed.
     #[error(transparent)]
     Endpoint(#[from] electrode::Error),
-    /// The replica can do no more.
+    /// The protocol hit a fatal condition.
     #[error(transparent)]
     Fatal(#[from] Fatal),
-    /// What must not be lost could not be kept (D5).
+    /// A write to storage failed (D5).
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
@@ -92,26 +95,25 @@ pub struct Driver<M> {
     endpoint: Endpoint,
     replica: Replica<M>,
     incarnation: u32,
-    plants: Plants,
-    /// Everybody else.
+    bugs: Plants,
     peers: ReplicaSet,
-    /// Where the configuration has the members, and who in this process wants to know where they are.
-    listed: Vec<SocketAddr>,
+    /// The members' addresses according to cluster.toml.
+    configured: Vec<SocketAddr>,
     clients: Vec<session::Group>,
     /// The current addresses as other hosts know them. Those of unresolved members are unspecified.
     advertised: Vec<SocketAddr>,
-    /// A later start may take a census, which asks only the listed members.
+    /// Whether a later start may ask if the group has run before (D16). It would ask only the members in cluster.toml.
     pub(super) joins: bool,
     pacer: SnapshotPacer,
     log_slots: u64,
-    quiet: u32,
-    /// How often the CPU was [offered](electrode::courtesy).
-    offers: u64,
+    idle_polls: u32,
+    /// The number of [CPU yields](electrode::cpu_yield).
+    cpu_yields: u64,
     /// Last ops of the rounds that were queued since the last send.
     broadcast: Vec<OpNumber>,
     storage: Box<dyn Storage>,
-    saving: Saving,
-    /// The least log between two snapshots, if their interval grows with the state.
+    saving: MetadataWrites,
+    /// The minimum log size between two snapshots, if their interval grows with the state.
     snapshot_bytes_min: Option<u64>,
     kernel_log: Option<KernelLog>,
     pub(super) state_dirs: Option<Arc<Directories>>,
@@ -124,14 +126,14 @@ pub struct Driver<M> {
     tasks: Tasks,
     #[cfg(feature = "simulation")]
     running: slow_machine::Running<M>,
-    /// Somebody in this process looks at the member now and then.
+    /// Health and metrics requests from this process.
     monitor: Monitor,
     pub(super) reloader: Reloader,
     leaving: Arc<Mutex<Leaving>>,
 }
 
 impl<M: StateMachine> Driver<M> {
-    /// Joins an open endpoint, a fresh replica and its storage.
+    /// Creates a driver from an open endpoint, a new replica and its storage.
     pub fn new(
         mut endpoint: Endpoint,
         mut replica: Replica<M>,
@@ -144,27 +146,27 @@ impl<M: StateMachine> Driver<M> {
         replica.set_snapshot_staging(storage.snapshot_staging());
         let config = replica.config();
         let (me, incarnation) = (config.me, config.incarnation);
-        let plants = config.plants;
+        let bugs = config.plants;
         let mut inbox = Inbox::default();
         inbox.events.replica = me.0;
-        inbox.path_mtu.doubt(replica.peers());
+        inbox.path_mtu.suspect(replica.peers());
         Ok(Self {
-            listed: endpoint.members().to_vec(),
+            configured: endpoint.members().to_vec(),
             advertised: endpoint.members().to_vec(),
             clients: Vec::new(),
             joins: false,
             pacer: SnapshotPacer::default(),
             endpoint,
             incarnation,
-            plants,
+            bugs,
             peers: replica.peers(),
             log_slots: log_slots.into(),
             replica,
-            quiet: 0,
-            offers: 0,
+            idle_polls: 0,
+            cpu_yields: 0,
             broadcast: Vec::new(),
             storage,
-            saving: Saving::default(),
+            saving: MetadataWrites::default(),
             snapshot_bytes_min: None,
             kernel_log: None,
             state_dirs: None,
@@ -183,19 +185,19 @@ impl<M: StateMachine> Driver<M> {
         })
     }
 
-    /// Answers whoever looks.
-    pub fn show(&mut self, monitor: Monitor) {
+    /// Sets the monitor whose requests the driver serves.
+    pub fn set_monitor(&mut self, monitor: Monitor) {
         self.monitor = monitor;
     }
 
-    /// Has `operator` called with what an operator should know.
-    pub fn tell(&mut self, operator: impl FnMut(Notice<'_>) + Send + 'static) {
-        self.inbox.events.operator = Some(Box::new(operator));
+    /// Sets the callback for log messages.
+    pub fn set_notice_callback(&mut self, callback: impl FnMut(Notice<'_>) + Send + 'static) {
+        self.inbox.events.callback = Some(Box::new(callback));
     }
 
-    /// Tells the operator that something is wrong.
+    /// Logs a warning.
     pub fn warn(&mut self, warning: &str) {
-        self.inbox.events.warn(About::default(), warning);
+        self.inbox.events.warn(EventFields::default(), warning);
     }
 
     pub(crate) fn set_hints(&mut self, hints: Option<Hints>) {
@@ -209,18 +211,18 @@ impl<M: StateMachine> Driver<M> {
     ) -> Result<&mut Local, DriverError> {
         let local = Local::new(requests_max).map_err(io_error("eventfd"))?;
         local.transport.set_busy_poll(busy_poll);
-        self.endpoint.wake_on(local.consumer.queue.bell.as_fd())?;
+        self.endpoint.wake_on(local.consumer.queue.doorbell.as_fd())?;
         Ok(self.inbox.local.insert(local))
     }
 
     /// Opens the local transport. Under light load, its clients poll for responses for `busy_poll` before they sleep.
-    pub fn open_hatch(&mut self, busy_poll: Duration) -> Result<LocalTransport, DriverError> {
+    pub fn open_local_transport(&mut self, busy_poll: Duration) -> Result<LocalTransport, DriverError> {
         Ok(self.open_local(0, busy_poll)?.transport.clone())
     }
 
-    /// Takes what local callers wait for, so that they learn of a stop only with its cause.
+    /// Takes the pending local calls and tasks, so that they can be failed once the cause of the stop is known.
     pub(super) fn take_callers(&mut self) -> (Option<Local>, Tasks) {
-        self.inbox.events.operator = None;
+        self.inbox.events.callback = None;
         (self.inbox.local.take(), std::mem::take(&mut self.tasks))
     }
 
@@ -228,22 +230,22 @@ impl<M: StateMachine> Driver<M> {
         self.replica.on_read_failed(cause);
     }
 
-    /// Whoever decides when this process ends tells the others through this.
-    pub fn leaves_as(&mut self, leaving: Arc<Mutex<Leaving>>) {
+    /// Sets the stop announcement that status replies carry.
+    pub fn set_leaving(&mut self, leaving: Arc<Mutex<Leaving>>) {
         self.leaving = leaving;
     }
 
-    /// One round of all that there is to do. How long to sleep then, and what to be woken for; `None`: not at all.
+    /// Runs one iteration of the event loop. Returns the sleep time and wake policy, or `None` if the next step is due at once.
     #[inline(never)] // Lets crates share one instance.
-    pub fn step(&mut self) -> Result<Option<(Duration, Patience)>, DriverError> {
+    pub fn step(&mut self) -> Result<Option<(Duration, WakePolicy)>, DriverError> {
         step(self)
     }
 
     /// Takes the inputs of a step. Returns the number of events, or `None` if the disk is still full.
     fn take_inputs(&mut self) -> Result<Option<usize>, DriverError> {
-        if self.saving.next.is_some() {
-            self.act()?;
-            if self.saving.next.is_some() {
+        if self.saving.pending.is_some() {
+            self.execute_actions()?;
+            if self.saving.pending.is_some() {
                 std::thread::sleep(Duration::from_nanos(self.replica.config().save_again_ns));
                 return Ok(None);
             }
@@ -251,7 +253,7 @@ impl<M: StateMachine> Driver<M> {
         let events = self.poll()?;
         self.tick();
         self.poll_local();
-        self.grant_wishes()?;
+        self.serve_admin_requests()?;
         self.inbox.path_mtu.poll(
             &mut self.endpoint,
             &self.replica,
@@ -262,27 +264,28 @@ impl<M: StateMachine> Driver<M> {
         Ok(Some(events))
     }
 
-    /// The part of a step that local requests need. They are sent, and answered if the kernel has counted their quorum by then.
-    fn local_step(&mut self) -> Result<Option<(Duration, Patience)>, DriverError> {
+    /// Runs only the part of a step that local requests need: sends them, and replies if the kernel has
+    /// already counted their quorum.
+    fn local_step(&mut self) -> Result<Option<(Duration, WakePolicy)>, DriverError> {
         self.begin_step();
         self.poll_local();
         work_and_send(self)?;
-        let waits = self.endpoint.rounds_in_flight() > 0 || self.replica.is_storing();
-        let events = if self.has_acted() && waits { answer_at_once(self)? } else { 0 };
+        let is_pending = self.endpoint.rounds_in_flight() > 0 || self.replica.is_storing();
+        let events = if self.has_acted() && is_pending { reply_to_committed(self)? } else { 0 };
         Ok(self.end_step(events).filter(|_| self.has_acted()))
     }
 
-    /// Encodes snapshots otherwise than on threads: for a simulation, where every thread but one is a surprise.
+    /// Replaces the threaded snapshot encoder, so that a simulation stays deterministic.
     pub fn encode_with(&mut self, encoder: Box<dyn Encoder>) {
         self.encoder = encoder;
     }
 
-    /// The endpoint.
+    /// Returns the endpoint.
     pub fn endpoint_mut(&mut self) -> &mut Endpoint {
         &mut self.endpoint
     }
 
-    /// The replica.
+    /// Returns the replica.
     pub fn replica(&self) -> &Replica<M> {
         &self.replica
     }
@@ -292,12 +295,12 @@ impl<M: StateMachine> Driver<M> {
         &mut self.replica
     }
 
-    /// Whether all that the replica decided has been done: nothing waits for a disk that is full.
+    /// Returns whether all of the replica's actions were executed. A full disk can block them.
     pub fn has_acted(&self) -> bool {
-        self.saving.next.is_none()
+        self.saving.pending.is_none()
     }
 
-    /// Shows everything that crosses the boundary of the replica to `observer`.
+    /// Passes all of the replica's events and actions to `observer`.
     pub fn observe(&mut self, observer: Box<dyn Observer>) {
         self.inbox.observer = Some(observer);
     }
@@ -307,7 +310,7 @@ impl<M: StateMachine> Driver<M> {
         let (requests, packets) = local.poll(&mut self.replica, self.timer.start_ns);
         self.endpoint.count_events(requests + packets);
         if packets > 0 {
-            self.read();
+            self.serve_reads();
         }
     }
 
@@ -327,19 +330,19 @@ impl<M: StateMachine> Driver<M> {
             }
         }
         if outgoing.iter().any(|(member, _)| member == me) {
-            self.read();
+            self.serve_reads();
         }
-        self.calls().expect("they sent these packets").sent(outgoing);
+        self.calls().expect("the packets came from these calls").recycle(outgoing);
         Ok(())
     }
 
-    /// Serves the waiting reads if the lease allows it (L12), by a clock that is read after they arrived.
-    fn read(&mut self) {
+    /// Serves the waiting reads if the lease allows it (L12). The clock must be read after they arrived.
+    fn serve_reads(&mut self) {
         self.read_cache.poll_hits(&mut self.endpoint, &mut self.replica, self.timer.start_ns);
         if !self.replica.has_reads() && !self.replica.awaits_acks() {
             return;
         }
-        if self.read_cache.slept.has_grown(self.endpoint.slept_ns()) {
+        if self.read_cache.suspended.has_grown(self.endpoint.slept_ns()) {
             self.replica.lose_lease();
         }
         if self.replica.awaits_acks() {
@@ -368,17 +371,17 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    fn end_step(&mut self, events: usize) -> Option<(Duration, Patience)> {
+    fn end_step(&mut self, events: usize) -> Option<(Duration, WakePolicy)> {
         self.save_history_if_due();
         self.storage.start_writing();
         self.publish();
-        self.sleep(events).filter(|_| !self.has_work())
+        self.plan_sleep(events).filter(|_| !self.has_work())
     }
 
     fn poll(&mut self) -> Result<usize, DriverError> {
         let now = self.begin_step();
-        self.replica.set_reach(self.endpoint.payload_bytes_whole());
-        self.endpoint.send_trains(self.replica.sends_trains());
+        self.replica.set_path_payload_bytes(self.endpoint.path_payload_bytes());
+        self.endpoint.set_gso(self.replica.sends_gso());
         self.diagnostics.check_network(&self.endpoint, &self.replica, &mut self.inbox.events);
         let events = self.take_events(now, POLL_BUDGET)?;
         self.poll_storage(now)?;
@@ -389,11 +392,11 @@ impl<M: StateMachine> Driver<M> {
             self.replica.on_snapshot_stream(now, op, stream);
         }
         self.poll_background(now);
-        let failure = self.encoder.failure().inspect(|_| self.replica.on_donation_failed(now, None));
+        let failure = self.encoder.failure().inspect(|_| self.replica.on_outgoing_snapshot_failed(now, None));
         if let Some(reason) = failure
             .or_else(|| self.storage.snapshot_failure().inspect(|_| self.replica.on_snapshot_failed(now)))
         {
-            self.inbox.events.warn(About::default(), &format!(
+            self.inbox.events.warn(EventFields::default(), &format!(
                 "cannot create a snapshot: {reason}; this replica cannot serve state transfers or compact \
                  its log on disk"
             ));
@@ -401,12 +404,12 @@ impl<M: StateMachine> Driver<M> {
         Ok(events)
     }
 
-    /// Hands the replica what the kernel has done, and so many datagrams at most.
+    /// Passes the kernel's events, and at most `datagrams` datagrams, to the replica.
     fn take_events(&mut self, now: u64, datagrams: usize) -> Result<usize, DriverError> {
         let Self { endpoint, replica, inbox, storage, .. } = self;
-        let mut sink = EventSink { replica, storage: &mut **storage, inbox, now, kept: Ok(()) };
-        let polled = endpoint.elec_poll_message(datagrams, &mut |event| sink.take(&event));
-        sink.kept?;
+        let mut sink = EventSink { replica, storage: &mut **storage, inbox, now, result: Ok(()) };
+        let polled = endpoint.elec_poll_message(datagrams, &mut |event| sink.dispatch(&event));
+        sink.result?;
         while let Some(gap) = self.endpoint.take_later_gap() {
             self.replica.report_gap(gap);
         }
@@ -436,23 +439,23 @@ impl<M: StateMachine> Driver<M> {
 
     fn tick(&mut self) {
         let now = self.endpoint.now_ns();
-        // U9: the kernel may have heard the leader where this process did not.
+        // U9: the kernel may have received packets from the leader that this process has not seen.
         self.replica.on_leader_heard(self.endpoint.last_leader_ns());
         if self.replica.next_deadline().is_some_and(|at| at <= now) {
             self.count_acks();
             self.replica.on_tick(now);
         }
-        self.read();
+        self.serve_reads();
     }
 
-    /// Tells a leader how far each member is.
+    /// Updates a leader with the peers' match indexes.
     fn count_acks(&mut self) {
         if self.replica.is_leading() {
             self.replica.on_acks(self.timer.start_ns, self.peers, |peer| self.endpoint.acked(peer));
         }
     }
 
-    /// Sends what is queued, and once more what did not leave for somebody (L7).
+    /// Flushes the send queue, and resends to the peers that a broadcast missed (L7).
     fn send(&mut self) -> Result<(), DriverError> {
         self.endpoint.flush()?;
         self.storage.start_writing();
@@ -463,46 +466,51 @@ impl<M: StateMachine> Driver<M> {
                 self.replica.on_missed(op, missed);
             }
         }
-        self.act()
+        self.execute_actions()
     }
 
-    fn sleep(&mut self, events: usize) -> Option<(Duration, Patience)> {
+    fn plan_sleep(&mut self, events: usize) -> Option<(Duration, WakePolicy)> {
         let now = self.endpoint.now_ns();
         let until_deadline = self
             .replica
             .next_deadline()
             .map_or(SLEEP_MAX, |at| Duration::from_nanos(at.saturating_sub(now)).min(SLEEP_MAX));
-        // L5: a wake-up that got lost costs one look.
+        // L5: polls periodically, in case a wake-up is lost.
         let until_deadline = if self.endpoint.rounds_in_flight() > 0 {
             until_deadline.min(Duration::from_nanos(self.replica.config().resend_ns / 4))
         } else {
             until_deadline
         };
-        self.quiet = if events > 0 { 0 } else { self.quiet.saturating_add(1) };
+        self.idle_polls = if events > 0 { 0 } else { self.idle_polls.saturating_add(1) };
         let config = self.replica.config();
         let load = FollowerLoad {
-            quiet_looks: self.quiet,
-            durable: config.durable && !self.endpoint.keeps_log(),
+            empty_polls: self.idle_polls,
+            durable: config.durable && !self.endpoint.is_log_pinned(),
             storing: self.replica.is_storing(),
         };
         let follows_log = !self.replica.is_leading() && self.endpoint.logs_in_kernel();
-        let (timeout, patience) = if follows_log && load.comes_by_itself() && !self.replica.awaits_commit() {
-            let turn =
-                until_turn(now, config.me.index(), config.everybody(), self.endpoint.local_addr().port());
-            let ops = self.replica.ops_asked_for().unwrap_or(u64::MAX).min(self.log_slots / LOG_PART);
-            (until_deadline.min(turn), Patience::Batch(ops))
+        let (timeout, wake_policy) = if follows_log && load.polls_on_timer() && !self.replica.awaits_commit()
+        {
+            let until_poll = until_next_poll(
+                now,
+                config.me.index(),
+                config.member_count(),
+                self.endpoint.local_addr().port(),
+            );
+            let ops = self.replica.requested_ops().unwrap_or(u64::MAX).min(self.log_slots / LOG_WAKE_DIVISOR);
+            (until_deadline.min(until_poll), WakePolicy::Batch(ops))
         } else {
-            (until_deadline, Patience::Eager)
+            (until_deadline, WakePolicy::Eager)
         };
         let retry_at = self.inbox.local.as_ref().and_then(Local::deadline);
         let timeout =
             retry_at.map_or(timeout, |at| timeout.min(at.saturating_duration_since(Instant::now())));
-        (!timeout.is_zero()).then_some((timeout, patience))
+        (!timeout.is_zero()).then_some((timeout, wake_policy))
     }
 }
 
-/// [`Driver::step`]. Another thread may take steps while `host` runs application code.
-fn step<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<Option<(Duration, Patience)>, H::Error> {
+/// Implements [`Driver::step`]. Another thread may take steps while `host` runs application code.
+fn step<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<Option<(Duration, WakePolicy)>, H::Error> {
     let Some(mut events) = host.driver().take_inputs()? else {
         // Local reads need no disk.
         return run_work(host).map(|_| None);
@@ -510,34 +518,34 @@ fn step<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<Option<(Duration, P
     work_and_send(host)?;
     let driver = host.driver();
     if driver.kernel_log.is_some() {
-        // This thread writes the log, while the acks are on their way.
+        // Writes the log while the acks are in flight.
         driver.poll_storage(driver.endpoint.now_ns())?;
     }
     if driver.has_acted() && driver.endpoint.has_quorum() {
         // More requests would only delay these replies, and the next requests of their clients may share a batch.
-        events += answer_at_once(host)?;
+        events += reply_to_committed(host)?;
     }
     let driver = host.driver();
-    if driver.plants.has(Plant::P23) {
+    if driver.bugs.has(Plant::P23) {
         driver.read_cache.update(&mut driver.endpoint, &mut driver.replica, driver.timer.start_ns);
     }
-    driver.answer_status()?;
-    driver.answer_monitor()?;
+    driver.serve_status_requests()?;
+    driver.serve_monitor()?;
     Ok(driver.end_step(events))
 }
 
-/// Answers what has its quorum by now, without polling the socket. Returns the number of events.
-fn answer_at_once<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<usize, H::Error> {
+/// Replies to the requests that already have a quorum, without polling the socket. Returns the number of events.
+fn reply_to_committed<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<usize, H::Error> {
     let driver = host.driver();
     driver.timer.start_ns = driver.endpoint.now_ns();
     driver.poll_storage(driver.timer.start_ns)?;
     let events = driver.take_events(driver.timer.start_ns, 0)?;
-    driver.read();
+    driver.serve_reads();
     work_and_send(host)?;
     Ok(events)
 }
 
-/// Sends to a member. What is too long, made so by a faulty leader, is lost: who misses it is no reason to stop.
+/// Sends to a member. An oversized message, which a faulty leader can cause, is dropped with a warning.
 fn send_to(
     endpoint: &mut Endpoint,
     events: &mut Events,
@@ -545,11 +553,13 @@ fn send_to(
     payload: &[u8],
 ) -> electrode::Result<()> {
     if to.index() >= endpoint.members().len() {
-        // It votes, and the configuration here is an older one: the operator knows.
+        // The local configuration lacks this voter. The operator has been warned.
         return Ok(());
     }
     match endpoint.send_to_member(to, payload) {
-        Err(error @ electrode::Error::TooLarge { .. }) => events.warn(About::member(to), &error.to_string()),
+        Err(error @ electrode::Error::TooLarge { .. }) => {
+            events.warn(EventFields::member(to), &error.to_string())
+        }
         sent => sent?,
     }
     Ok(())

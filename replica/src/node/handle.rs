@@ -1,4 +1,4 @@
-//! A member in this process, and the handle to it.
+//! [`Node`] and [`RawNode`], the handles of a member that runs in this process.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -12,24 +12,24 @@ use electrode::Choice;
 use super::admin::Admin;
 use super::app_thread::forward_notices;
 use super::builder::Builder;
-use super::driver::{Hints, Notice, Operator};
+use super::driver::{Hints, Notice, NoticeCallback};
 use super::local::LocalTransport;
+use super::metrics::Monitor;
 use super::names;
 use super::opening::{OpenError, Opened};
 use super::probes::Probes;
 use super::settings::{ReloadHook, SettingsSource};
 use super::status::{Status, StatusPublisher, Stopped, Watch};
 use super::thread::{self, Command};
-use super::vitals::Monitor;
 use super::watchdog::{Timers, Watchdog};
 use crate::api::Api;
 use crate::app::{App, Typed};
 use crate::client::calls::Calls;
 use crate::client::queue::{join, lock};
-use crate::client::{Call, Reason, Ticket, WriteError, Writer, session, verbs};
+use crate::client::{Call, Reason, Ticket, WriteError, Writer, requests, session};
 use crate::config::Durability;
 use crate::config::group::Group;
-use crate::machine::{Maker, StateMachine, Verb, guarded};
+use crate::machine::{Factory, RequestKind, StateMachine, guarded};
 use crate::on_disk::{DiskApp, DiskStateMachine, Lifetime, MachineError, OnDisk, TypedDisk};
 
 /// The options of a [`Builder`] that take effect after the replica is open.
@@ -37,7 +37,7 @@ use crate::on_disk::{DiskApp, DiskStateMachine, Lifetime, MachineError, OnDisk, 
 pub(super) struct NodeOptions {
     pub requests_max: Option<usize>,
     pub timeout: Option<Duration>,
-    pub notices: Option<Box<Operator>>,
+    pub notices: Option<Box<NoticeCallback>>,
     pub hints: Option<Hints>,
     pub config_file: Option<PathBuf>,
     pub on_reload: Option<Box<ReloadHook>>,
@@ -97,8 +97,8 @@ impl<A> From<RawNode> for Node<A> {
 impl<A: App> Node<A> {
     /// Returns a builder for member `id` of `group`.
     pub fn builder(group: Group, id: u8) -> Builder<Self> {
-        let machines = Maker::new(|| Box::new(Typed(A::default())) as Box<dyn StateMachine>);
-        let launch = |opened, options, clients| RawNode::launch_boxed(machines, opened, options, clients);
+        let factory = Factory::new(|| Box::new(Typed(A::default())) as Box<dyn StateMachine>);
+        let launch = |opened, options, clients| RawNode::launch_boxed(factory, opened, options, clients);
         Builder::with_launcher(group, id, Some(Box::new(launch)))
     }
 }
@@ -127,7 +127,7 @@ impl<A: Api> Node<A> {
     /// If the [`Call`] is dropped after its first poll, the command may still be applied, at most once.
     #[doc(alias = "propose")]
     pub fn write(&self, command: A::Command) -> Call<A::Response, WriteError> {
-        verbs::write::<A>(&self.raw.0.admin.queue, &command, None)
+        requests::write::<A>(&self.raw.0.admin.queue, &command, None)
     }
 
     /// Like [`Self::write`], but the command is applied exactly once even if the caller restarts and retries
@@ -142,7 +142,7 @@ impl<A: Api> Node<A> {
     ///
     /// After dropping the call, retry with the same ticket and command to learn the outcome.
     pub fn write_as(&self, ticket: Ticket, command: A::Command) -> Call<A::Response, WriteError> {
-        verbs::write::<A>(&self.raw.0.admin.queue, &command, Some(ticket))
+        requests::write::<A>(&self.raw.0.admin.queue, &command, Some(ticket))
     }
 
     /// Opens a session and returns its first [`Ticket`].
@@ -168,7 +168,7 @@ impl<A: Api> Node<A> {
     /// read.
     #[doc(alias = "linearizable", alias = "ReadIndex")]
     pub fn read(&self, query: A::Query) -> Call<A::Response, Reason> {
-        verbs::read::<A, _>(&query, |query| self.raw.0.admin.queue.clone().read(query))
+        requests::read::<A, _>(&query, |query| self.raw.0.admin.queue.clone().read(query))
     }
 
     /// Reads this member's state without contacting the others. The response may be stale.
@@ -179,7 +179,7 @@ impl<A: Api> Node<A> {
     /// group and applied its log.
     #[doc(alias = "stale_read")]
     pub fn read_local(&self, query: A::Query) -> Call<A::Response, Reason> {
-        verbs::read::<A, _>(&query, |query| self.raw.read_local(query))
+        requests::read::<A, _>(&query, |query| self.raw.read_local(query))
     }
 }
 
@@ -196,9 +196,8 @@ impl<A> Node<A> {
 
     /// Requests a reload of the key file. If the file is rejected, a notice reports why and the keys are
     /// unchanged.
-    #[doc(alias = "reload_keys")]
-    pub fn renew_keys(&self) {
-        self.raw.renew_keys();
+    pub fn reload_keys(&self) {
+        self.raw.reload_keys();
     }
 
     /// Subscribes to the status changes from now on.
@@ -216,17 +215,17 @@ impl<A> Node<A> {
         self.raw.stop()
     }
 
-    /// [`RawNode::join`].
+    /// Waits until the node has stopped; see [`RawNode::join`].
     pub fn join(self) -> Call<(), Arc<Stopped>> {
         self.raw.join()
     }
 
-    /// Reload, leadership transfer and planned stop.
+    /// Returns the handle for reloads, leadership transfer and planned stops.
     pub fn admin(&self) -> &Admin {
         self.raw.admin()
     }
 
-    /// Health, metrics and the safe-to-stop check.
+    /// Returns the handle for health, metrics and the safe-to-stop check.
     pub fn probes(&self) -> &Probes {
         self.raw.probes()
     }
@@ -260,7 +259,7 @@ impl RawNode {
         id: u8,
         machine: impl Fn() -> M + Send + Sync + 'static,
     ) -> Builder<Self> {
-        let launch = |opened, options, clients| Self::launch(Maker::new(machine), opened, options, clients);
+        let launch = |opened, options, clients| Self::launch(Factory::new(machine), opened, options, clients);
         Builder::with_launcher(group, id, Some(Box::new(launch)))
     }
 
@@ -285,12 +284,12 @@ impl RawNode {
         let launch = |opened: Opened, options, clients| {
             let dir = opened.data_dir.clone().ok_or(OpenError::OnDiskSettings)?;
             let is_durable = opened.group.durability == Durability::Disk;
-            let machines = OnDisk::maker(
+            let factory = OnDisk::factory(
                 dir,
                 if is_durable { Lifetime::Durable } else { Lifetime::UntilReplaced },
                 open,
             );
-            Self::launch_boxed(Maker::new(move || Box::new(machines.make()) as _), opened, options, clients)
+            Self::launch_boxed(Factory::new(move || Box::new(factory.make()) as _), opened, options, clients)
         };
         Builder { is_on_disk: true, ..Builder::with_launcher(group, id, Some(Box::new(launch))) }
     }
@@ -300,16 +299,16 @@ impl RawNode {
     #[cfg_attr(debug_assertions, inline(never))]
     #[cfg_attr(not(debug_assertions), inline)]
     fn launch_boxed(
-        machines: Maker<Box<dyn StateMachine>>,
+        factory: Factory<Box<dyn StateMachine>>,
         opened: Opened,
         options: NodeOptions,
         clients: session::Group,
     ) -> Result<Self, OpenError> {
-        Self::launch(machines, opened, options, clients)
+        Self::launch(factory, opened, options, clients)
     }
 
     fn launch<M: StateMachine>(
-        machines: Maker<M>,
+        factory: Factory<M>,
         opened: Opened,
         options: NodeOptions,
         clients: session::Group,
@@ -334,9 +333,9 @@ impl RawNode {
             warnings.iter().for_each(|warning| _ = guarded(|| notices(Notice::Warning(warning))));
             (notify, notice_thread) = Some(forward_notices(notices).map_err(OpenError::Thread)?).unzip();
         }
-        let mut driver = guarded(|| opened.into_driver(machines)).map_err(OpenError::Panicked)??;
+        let mut driver = guarded(|| opened.into_driver(factory)).map_err(OpenError::Panicked)??;
         driver.set_hints(options.hints);
-        notify.clone().into_iter().for_each(|notify| driver.tell(notify));
+        notify.clone().into_iter().for_each(|notify| driver.set_notice_callback(notify));
 
         // The endpoint authenticates the packets of the node's own sessions, so they do without the client key.
         let own = session::Group::new(&group)
@@ -353,17 +352,17 @@ impl RawNode {
         let watchdog =
             Watchdog::new(id.0, local, Arc::clone(&timers), notify.map(|notify| Box::new(notify) as _));
         let (queue, transport) = (Arc::clone(&local.consumer.queue), local.transport.clone());
-        driver.guide(own);
-        driver.guide(clients.clone());
+        driver.register_clients(own);
+        driver.register_clients(clients.clone());
         // The clients now know the address that this member is bound to.
-        let clients = clients.beside(id.index());
+        let clients = clients.with_local_member(id.index());
 
         let (monitor, (commands, received)) = (Monitor::default(), mpsc::channel());
         let probes = Probes::new(monitor.clone(), clients.clone(), id.index()).map_err(OpenError::Thread)?;
         let admin = Admin { commands, queue, probes, timers, leaving: Arc::default() };
-        driver.show(monitor);
-        driver.leaves_as(Arc::clone(&admin.leaving));
-        driver.follow_settings(SettingsSource::of(options.config_file, group));
+        driver.set_monitor(monitor);
+        driver.set_leaving(Arc::clone(&admin.leaving));
+        driver.set_settings_source(SettingsSource::with_path(options.config_file, group));
         driver.reloader.hook = options.on_reload.map(|hook| Arc::new(Mutex::new(hook)));
 
         let thread = std::thread::Builder::new().name(format!("standby-{id}"));
@@ -386,7 +385,7 @@ impl RawNode {
     /// If the [`Call`] is dropped after its first poll, the command may still be applied, at most once.
     #[doc(alias = "propose")]
     pub fn write(&self, command: Vec<u8>) -> Call<Vec<u8>, WriteError> {
-        Call::new(self.0.admin.queue.clone().submit(Verb::Write, command, None))
+        Call::new(self.0.admin.queue.clone().submit(RequestKind::Write, command, None))
     }
 
     /// The byte-level counterpart of [`Node::write_as`].
@@ -395,7 +394,7 @@ impl RawNode {
     ///
     /// As for [`Node::write_as`].
     pub fn write_as(&self, ticket: Ticket, command: Vec<u8>) -> Call<Vec<u8>, WriteError> {
-        Call::new(verbs::write_raw(self.0.admin.queue.clone(), command, Some(ticket)))
+        Call::new(requests::write_raw(self.0.admin.queue.clone(), command, Some(ticket)))
     }
 
     /// Opens a session and returns its first [`Ticket`]. Only a write registers a session, so pass a command that your state machine
@@ -416,7 +415,7 @@ impl RawNode {
     /// # }
     /// ```
     pub fn session(&self, no_op: Vec<u8>) -> Call<Ticket, WriteError> {
-        verbs::session(&self.0.admin.queue, no_op)
+        requests::session(&self.0.admin.queue, no_op)
     }
 
     /// Returns a new [`Writer`], for writes that are ordered, are fenced by view, or report their op.
@@ -459,8 +458,7 @@ impl RawNode {
 
     /// Requests a reload of the key file. If the file is rejected, a notice reports why and the keys are
     /// unchanged.
-    #[doc(alias = "reload_keys")]
-    pub fn renew_keys(&self) {
+    pub fn reload_keys(&self) {
         self.0.admin.send(Command::ReloadKeys);
     }
 
@@ -500,12 +498,12 @@ impl RawNode {
         })
     }
 
-    /// Reload, leadership transfer and planned stop.
+    /// Returns the handle for reloads, leadership transfer and planned stops.
     pub fn admin(&self) -> &Admin {
         &self.0.admin
     }
 
-    /// Health, metrics and the safe-to-stop check.
+    /// Returns the handle for health, metrics and the safe-to-stop check.
     pub fn probes(&self) -> &Probes {
         &self.0.admin.probes
     }

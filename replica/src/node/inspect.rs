@@ -67,7 +67,7 @@ impl Admin {
             admin.send(Command::ReadFailed(error.to_string()));
             Err(Reason::ReadFailed(error.to_string()))
         });
-        self.timers.clone().limit(call, || false)
+        self.timers.clone().with_timeout(call, || false)
     }
 
     /// Only the wait for the closure's turn has a timeout.
@@ -81,7 +81,7 @@ impl Admin {
             starts.store(true, Ordering::Relaxed);
             state.downcast().map(read)
         });
-        self.timers.clone().limit(call, move || has_started.load(Ordering::Relaxed))
+        self.timers.clone().with_timeout(call, move || has_started.load(Ordering::Relaxed))
     }
 
     fn read_state<T: Send + 'static>(

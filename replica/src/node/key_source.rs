@@ -1,4 +1,4 @@
-//! A replica reads its key file again, without a pause.
+//! Loads the key file, and reloads it while the replica runs.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,45 +10,45 @@ use super::settings::ReloadError;
 use crate::client::session::Group;
 use crate::config::key_file::{KeyFile, KeyFileError, KeyIds};
 
-/// Where a replica's keys come from, and which it holds.
+/// A replica's key file, and the keys in use.
 #[derive(Debug)]
 pub struct KeySource {
     path: PathBuf,
-    asked: Arc<AtomicBool>,
-    held: KeyIds,
-    /// The held keys, for the log.
+    requested: Arc<AtomicBool>,
+    key_ids: KeyIds,
+    /// A description of the keys in use, for the log.
     summary: String,
     clients: Option<Group>,
 }
 
 impl KeySource {
-    /// The file at `path`, read again whenever `asked` is set.
-    pub fn new(path: PathBuf, asked: Arc<AtomicBool>) -> Self {
-        Self { path, asked, held: KeyIds::default(), summary: String::new(), clients: None }
+    /// Creates a source that reloads `path` whenever `requested` is set.
+    pub fn new(path: PathBuf, requested: Arc<AtomicBool>) -> Self {
+        Self { path, requested, key_ids: KeyIds::default(), summary: String::new(), clients: None }
     }
 
-    /// The file at `path`. From now on SIGHUP asks for it to be read, and no longer ends the process.
+    /// Creates a source that reloads `path` on SIGHUP, which then no longer terminates the process.
     #[cfg(feature = "hangup")]
     pub fn on_hangup(path: PathBuf) -> std::io::Result<Self> {
-        let asked = Arc::new(AtomicBool::new(false));
-        signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::clone(&asked))?;
-        Ok(Self::new(path, asked))
+        let requested = Arc::new(AtomicBool::new(false));
+        signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::clone(&requested))?;
+        Ok(Self::new(path, requested))
     }
 
-    /// Clients of this process ask with the key of clients, whatever that is by then.
+    /// Keeps the client key of `clients` up to date.
     #[must_use]
     pub fn with_clients(self, clients: Group) -> Self {
         Self { clients: Some(clients), ..self }
     }
 
     fn adopt(&mut self, file: &KeyFile) {
-        self.held = file.ids();
+        self.key_ids = file.ids();
         self.summary = file.to_string();
         if file.keys().any_encrypts() {
             self.summary += "; the kernel read cache is off, because it needs plaintext";
         }
         if let Some(clients) = &self.clients {
-            clients.hold(file.for_clients().keys().sends_with());
+            clients.set_key(file.for_clients().keys().sends_with());
         }
     }
 
@@ -65,24 +65,24 @@ impl KeySource {
         &self.summary
     }
 
-    /// Ids of the keys that are held.
-    pub fn held(&self) -> &KeyIds {
-        &self.held
+    /// Returns the IDs of the keys in use.
+    pub fn key_ids(&self) -> &KeyIds {
+        &self.key_ids
     }
 
-    /// Reads the file again if that was asked for, and gives what is in it to the endpoint. With a file that is
-    /// refused all stays as it was. Returns what to tell the operator: good news or bad.
-    pub fn renew(&mut self, endpoint: &mut Endpoint) -> Option<Result<String, String>> {
+    /// Reloads the file if requested, and passes its keys to the endpoint. An invalid file changes nothing.
+    /// Returns a success or error message for the operator.
+    pub fn reload(&mut self, endpoint: &mut Endpoint) -> Option<Result<String, String>> {
         self.poll(endpoint).map(|(result, report)| if result.is_ok() { Ok(report) } else { Err(report) })
     }
 
     pub(super) fn request(&self) {
-        self.asked.store(true, Ordering::Relaxed);
+        self.requested.store(true, Ordering::Relaxed);
     }
 
-    /// Like [`Self::renew`], with a typed result next to the report.
+    /// Like [`Self::reload`], with a typed result next to the report.
     pub(super) fn poll(&mut self, endpoint: &mut Endpoint) -> Option<(Result<(), ReloadError>, String)> {
-        if !self.asked.swap(false, Ordering::Relaxed) {
+        if !self.requested.swap(false, Ordering::Relaxed) {
             return None;
         }
         let file = KeyFile::load_for_member(&self.path, endpoint.authenticates_clients());

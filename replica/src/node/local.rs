@@ -9,19 +9,19 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use electrode::abi::HEADER_BYTES;
-use electrode::clock::gave_way;
+use electrode::clock::yield_was_contended;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::client::packets::Packets;
 use crate::client::queue::{Queue, lock};
 
-/// The most that may be queued: the largest windows of a thousand clients.
+/// The queue's size limit, enough for the largest windows of a thousand clients.
 const BYTES_MAX: usize = 64 << 20;
 /// This many packets fill a round, so the replica is woken without waiting for more.
-const MANY: usize = 64;
+const FULL_BATCH: usize = 64;
 /// With at most this many requests in flight, clients busy-poll for the responses.
-const FEW: usize = 2;
+const LIGHT_LOAD_MAX: usize = 2;
 /// Polls between two yields of the CPU, which cost as much as a poll.
 const POLLS_PER_YIELD: usize = 8;
 /// A client that sent this many packets in a row does not wait to batch with others.
@@ -35,21 +35,21 @@ pub struct LocalTransport(Arc<Shared>);
 struct Shared {
     queue: Arc<Queue>,
     replies: Mutex<Packets>,
-    /// Wakes [`LocalTransport::hand_out`].
+    /// Wakes [`LocalTransport::dispatch_responses`].
     replied: Notify,
     slots: Mutex<Slots>,
-    turn: OnceLock<Turn>,
+    inline_runner: OnceLock<InlineRunner>,
     was_rung: AtomicBool,
-    /// Datagrams of all clients so far.
+    /// The number of datagrams that all clients have sent.
     sent: AtomicUsize,
 }
 
 /// Runs the driver on the calling thread if it is parked. Returns whether the driver's thread can stay parked.
-struct Turn(Box<dyn Fn() -> bool + Send + Sync + UnwindSafe + RefUnwindSafe>);
+struct InlineRunner(Box<dyn Fn() -> bool + Send + Sync + UnwindSafe + RefUnwindSafe>);
 
-impl std::fmt::Debug for Turn {
+impl std::fmt::Debug for InlineRunner {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Turn")
+        f.write_str("InlineRunner")
     }
 }
 
@@ -66,7 +66,7 @@ impl LocalTransport {
             replies: Mutex::default(),
             replied: Notify::new(),
             slots: Mutex::default(),
-            turn: OnceLock::new(),
+            inline_runner: OnceLock::new(),
             was_rung: AtomicBool::new(false),
             sent: AtomicUsize::new(0),
         }))
@@ -90,7 +90,7 @@ impl LocalTransport {
     }
 
     /// Connects a client.
-    pub fn place(&self) -> LocalClient {
+    pub fn connect(&self) -> LocalClient {
         let (sender, replies) = unbounded_channel();
         let mut slots = lock(&self.0.slots);
         let number = slots.free.pop().unwrap_or(slots.taken.len());
@@ -98,15 +98,18 @@ impl LocalTransport {
             slots.taken.push(None);
         }
         slots.taken[number] = Some(sender);
-        LocalClient { transport: self.clone(), number, replies, last: 0, in_a_row: 0 }
+        LocalClient { transport: self.clone(), number, replies, last: 0, consecutive: 0 }
     }
 
     /// Enables inline turns.
-    pub(super) fn lend(&self, turn: impl Fn() -> bool + Send + Sync + UnwindSafe + RefUnwindSafe + 'static) {
-        self.0.turn.get_or_init(|| Turn(Box::new(turn)));
+    pub(super) fn set_inline_runner(
+        &self,
+        inline_runner: impl Fn() -> bool + Send + Sync + UnwindSafe + RefUnwindSafe + 'static,
+    ) {
+        self.0.inline_runner.get_or_init(|| InlineRunner(Box::new(inline_runner)));
     }
 
-    /// Whether anybody rang since this was asked last.
+    /// Returns whether a client has rung the doorbell since the last call.
     pub(super) fn was_rung(&self) -> bool {
         self.0.was_rung.load(Ordering::Relaxed) && self.0.was_rung.swap(false, Ordering::Relaxed)
     }
@@ -120,20 +123,20 @@ impl LocalTransport {
             return;
         }
         self.0.was_rung.store(true, Ordering::Relaxed);
-        if self.0.turn.get().is_some_and(|Turn(take)| take()) {
+        if self.0.inline_runner.get().is_some_and(|InlineRunner(run)| run()) {
             return;
         }
-        self.0.queue.bell.ring();
-        let time = self.look_time();
-        if sent <= FEW && !time.is_zero() {
-            let since = Instant::now();
-            while lock(&self.0.replies).is_empty() && since.elapsed() < time && !gave_way() {}
+        self.0.queue.doorbell.ring();
+        let time = self.busy_poll_time();
+        if sent <= LIGHT_LOAD_MAX && !time.is_zero() {
+            let start = Instant::now();
+            while lock(&self.0.replies).is_empty() && start.elapsed() < time && !yield_was_contended() {}
         }
     }
 
     /// Dispatches responses to the clients, forever. Spawn it on their runtime, where wake-ups are cheaper than from the replica's thread.
-    /// `give_way` yields to the runtime, like tokio's `yield_now`.
-    pub async fn hand_out<F: Future>(self, give_way: fn() -> F) {
+    /// `yield_now` yields to the runtime, like tokio's `yield_now`.
+    pub async fn dispatch_responses<F: Future>(self, yield_now: fn() -> F) {
         let mut replies = Packets::default();
         loop {
             self.0.replied.notified().await;
@@ -141,43 +144,43 @@ impl LocalTransport {
             {
                 let slots = lock(&self.0.slots);
                 for (number, reply) in replies.iter() {
-                    if let Some(Some(place)) = slots.taken.get(number) {
-                        // Whoever is gone needs no reply.
-                        let _ = place.send(reply.to_vec());
+                    if let Some(Some(client)) = slots.taken.get(number) {
+                        // The client may have disconnected.
+                        let _ = client.send(reply.to_vec());
                     }
                 }
             }
-            // A lone client has taken its response already, which leaves none.
-            let are_few = replies.count() <= FEW;
+            // The count is 0 if the only client has taken its response directly.
+            let is_light_load = replies.count() <= LIGHT_LOAD_MAX;
             replies.clear();
-            if are_few {
-                self.poll_for_more(give_way).await;
+            if is_light_load {
+                self.poll_for_more(yield_now).await;
             }
         }
     }
 
     /// Keeps the runtime awake for the next request under light load.
-    async fn poll_for_more<F: Future>(&self, give_way: fn() -> F) {
+    async fn poll_for_more<F: Future>(&self, yield_now: fn() -> F) {
         if !self.0.queue.pending().packets.is_empty() {
-            give_way().await;
+            yield_now().await;
             return self.ring();
         }
-        let (sent, time) = (self.0.sent.load(Ordering::Relaxed), 2 * self.look_time());
-        let mut since = None;
+        let (sent, time) = (self.0.sent.load(Ordering::Relaxed), 2 * self.busy_poll_time());
+        let mut start = None;
         while !time.is_zero() {
             for _ in 0..POLLS_PER_YIELD {
-                give_way().await;
+                yield_now().await;
                 if self.0.sent.load(Ordering::Relaxed) != sent || !lock(&self.0.replies).is_empty() {
                     return self.ring();
                 }
             }
-            if since.get_or_insert_with(Instant::now).elapsed() >= time || gave_way() {
+            if start.get_or_insert_with(Instant::now).elapsed() >= time || yield_was_contended() {
                 return;
             }
         }
     }
 
-    fn look_time(&self) -> Duration {
+    fn busy_poll_time(&self) -> Duration {
         self.0.queue.busy_poll.slice()
     }
 }
@@ -190,7 +193,7 @@ pub struct LocalClient {
     replies: UnboundedReceiver<Vec<u8>>,
     /// The sequence number of its last packet, and how many it has sent in a row.
     last: usize,
-    in_a_row: usize,
+    consecutive: usize,
 }
 
 impl LocalClient {
@@ -198,23 +201,23 @@ impl LocalClient {
     pub fn send(&mut self, datagram: &[u8]) {
         let LocalTransport(shared) = &self.transport;
         let before = shared.sent.fetch_add(1, Ordering::Relaxed);
-        self.in_a_row = if before == self.last { self.in_a_row + 1 } else { 0 };
+        self.consecutive = if before == self.last { self.consecutive + 1 } else { 0 };
         self.last = before + 1;
         let mut pending = shared.queue.pending();
         let requests = &mut pending.packets;
         if requests.bytes() <= BYTES_MAX {
             requests.push(self.number, &datagram[HEADER_BYTES..]);
         }
-        let are_many = requests.count().is_multiple_of(MANY);
+        let is_full_batch = requests.count().is_multiple_of(FULL_BATCH);
         drop(pending);
-        if are_many {
-            shared.queue.bell.ring();
+        if is_full_batch {
+            shared.queue.doorbell.ring();
         }
     }
 
-    /// If this is the only active client, rings and returns the response if it is ready.
-    pub fn receive_at_once(&mut self) -> Option<Vec<u8>> {
-        if self.in_a_row < ALONE_AFTER || !self.replies.is_empty() {
+    /// If this is the only active client, rings the doorbell and returns the response if it is ready.
+    pub fn try_receive_inline(&mut self) -> Option<Vec<u8>> {
+        if self.consecutive < ALONE_AFTER || !self.replies.is_empty() {
             return None;
         }
         self.transport.ring();
@@ -226,10 +229,10 @@ impl LocalClient {
     }
 
     /// How long this client may busy-poll for its next request, if it is the only active one.
-    pub fn look_time(&self) -> Option<Duration> {
+    pub fn busy_poll_time(&self) -> Option<Duration> {
         let is_alone =
-            self.in_a_row >= ALONE_AFTER && self.transport.0.sent.load(Ordering::Relaxed) == self.last;
-        Some(self.transport.look_time()).filter(|time| is_alone && !time.is_zero())
+            self.consecutive >= ALONE_AFTER && self.transport.0.sent.load(Ordering::Relaxed) == self.last;
+        Some(self.transport.busy_poll_time()).filter(|time| is_alone && !time.is_zero())
     }
 
     /// Receives the payload of the next response, which may be meant for the slot's previous client.
@@ -263,83 +266,87 @@ mod tests {
     }
 
     #[test]
-    fn everybody_gets_what_is_theirs() {
+    fn responses_reach_their_clients() {
         let mut local = Local::new(1).unwrap();
         let transport = local.transport.clone();
-        let mut slots = [(); 3].map(|()| transport.place());
-        for (number, place) in slots.iter_mut().enumerate() {
-            place.send(&datagram(&[number as u8]));
+        let mut slots = [(); 3].map(|()| transport.connect());
+        for (number, client) in slots.iter_mut().enumerate() {
+            client.send(&datagram(&[number as u8]));
         }
         assert!(!local.consumer.park());
         local.consumer.unpark();
-        let asked = take(&mut local);
-        assert_eq!(asked.len(), 3);
-        assert!(asked.iter().all(|(from, _)| from.port() == 0 && *from != NODE));
-        for (from, packet) in asked.iter().rev() {
+        let requests = take(&mut local);
+        assert_eq!(requests.len(), 3);
+        assert!(requests.iter().all(|(from, _)| from.port() == 0 && *from != NODE));
+        for (from, packet) in requests.iter().rev() {
             local.reply(*from, [&[packet[0] + 10][..]].into_iter());
             local.flush();
         }
         assert!(local.consumer.park());
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let got = runtime.block_on(async {
-            let porter = tokio::spawn(transport.hand_out(tokio::task::yield_now));
-            let mut got = Vec::new();
-            for place in &mut slots {
-                got.push(place.receive().await);
+        let received = runtime.block_on(async {
+            let dispatcher = tokio::spawn(transport.dispatch_responses(tokio::task::yield_now));
+            let mut received = Vec::new();
+            for client in &mut slots {
+                received.push(client.receive().await);
             }
-            porter.abort();
-            got
+            dispatcher.abort();
+            received
         });
-        assert_eq!(got, [[10], [11], [12]]);
+        assert_eq!(received, [[10], [11], [12]]);
     }
 
     #[test]
-    fn who_is_alone_is_answered_at_once_until_company_comes() {
+    fn only_a_lone_client_is_served_inline() {
         let local = Local::new(1).unwrap();
         let (transport, local) = (local.transport.clone(), Mutex::new(local));
-        transport.lend(move || {
+        transport.set_inline_runner(move || {
             let mut local = lock(&local);
-            let asked = take(&mut local);
-            asked.iter().for_each(|(from, packet)| local.reply(*from, [&packet[..]].into_iter()));
+            let requests = take(&mut local);
+            requests.iter().for_each(|(from, packet)| local.reply(*from, [&packet[..]].into_iter()));
             local.flush();
             true
         });
-        let [mut one, mut other] = [transport.place(), transport.place()];
-        let ask = |place: &mut LocalClient| {
+        let [mut first, mut second] = [transport.connect(), transport.connect()];
+        let ping = |client: &mut LocalClient| {
             transport.0.queue.pending().packets.clear();
-            place.send(&datagram(b"ping"));
-            place.receive_at_once()
+            client.send(&datagram(b"ping"));
+            client.try_receive_inline()
         };
-        assert!((1..ALONE_AFTER).all(|_| ask(&mut one).is_none()));
-        assert_eq!(ask(&mut one).unwrap(), b"ping");
-        lock(&transport.0.replies).push(other.number, b"late");
-        assert_eq!((ask(&mut one), lock(&transport.0.replies).count()), (None, 2), "both are handed out");
+        assert!((1..ALONE_AFTER).all(|_| ping(&mut first).is_none()));
+        assert_eq!(ping(&mut first).unwrap(), b"ping");
+        lock(&transport.0.replies).push(second.number, b"late");
+        assert_eq!(
+            (ping(&mut first), lock(&transport.0.replies).count()),
+            (None, 2),
+            "both are left for the dispatcher"
+        );
         lock(&transport.0.replies).clear();
-        assert_eq!([ask(&mut other), ask(&mut one)], [None, None]);
+        assert_eq!([ping(&mut second), ping(&mut first)], [None, None]);
     }
 
-    /// Late replies to whoever is gone go to nobody, or to who has the place now, whose session does not know them.
+    /// A late reply is dropped, or reaches the slot's next client, whose session ignores it.
     #[test]
-    fn places_are_used_again() {
+    fn slots_are_reused() {
         let mut local = Local::new(1).unwrap();
         let transport = local.transport.clone();
-        let [first, second] = [transport.place(), transport.place()];
+        let [first, second] = [transport.connect(), transport.connect()];
         let number = first.number;
         drop(first);
         local.reply(address_of(number), [&b"late"[..]].into_iter());
         local.flush();
-        assert_eq!(transport.place().number, number);
+        assert_eq!(transport.connect().number, number);
         assert_ne!(second.number, number);
         assert_eq!(lock(&transport.0.slots).taken.len(), 2);
     }
 
     #[test]
-    fn a_member_that_takes_nothing_is_not_drowned() {
+    fn queue_is_bounded() {
         let local = Local::new(1).unwrap();
-        let mut place = local.transport.place();
+        let mut client = local.transport.connect();
         let datagram = datagram(&[0; 1 << 20]);
-        (0..100).for_each(|_| place.send(&datagram));
-        let waits = local.transport.0.queue.pending().packets.bytes();
-        assert!((BYTES_MAX..BYTES_MAX + (2 << 20)).contains(&waits), "{waits}");
+        (0..100).for_each(|_| client.send(&datagram));
+        let queued = local.transport.0.queue.pending().packets.bytes();
+        assert!((BYTES_MAX..BYTES_MAX + (2 << 20)).contains(&queued), "{queued}");
     }
 }

@@ -1,50 +1,51 @@
-//! How much memory there is: the machine's, or what the control groups leave to this process.
+//! Derives the default size limit of the state from the host's memory and the cgroup limits.
 
 use std::fs::read_to_string;
 use std::net::SocketAddr;
 use std::path::Path;
 
-/// A state takes at most this part of the memory. While a snapshot is taken or fetched there are up to three copies of it, and
-/// logs and clients need some, too.
-const PART: u64 = 4;
+/// The state may use 1/n of the memory. Taking or fetching a snapshot needs up to three copies, and logs and
+/// clients need memory too.
+const MEMORY_DIVISOR: u64 = 4;
 
-/// How large a state a member can hold if so many share the memory; `None` if nobody says how much there is.
+/// Returns the state limit if `members` share this host, or `None` if the memory size is unknown.
 pub(super) fn state_bytes_max(members: usize) -> Option<u64> {
     let bytes = if electrode::sys::PORTABLE {
         crate::platform::physical_memory()
     } else {
         memory_bytes(Path::new("/"))
     }?;
-    Some(bytes / PART / members.max(1) as u64)
+    Some(bytes / MEMORY_DIVISOR / members.max(1) as u64)
 }
 
-/// How many of a group share a machine with member `id`, by their addresses.
-pub(super) fn members_beside(replicas: &[SocketAddr], id: usize) -> usize {
+/// Counts the members on the host of member `id`, including itself, by their addresses.
+pub(super) fn colocated_members(replicas: &[SocketAddr], id: usize) -> usize {
     let own = replicas[id].ip();
-    let is_here = |other: &&SocketAddr| other.ip() == own || own.is_loopback() && other.ip().is_loopback();
-    replicas.iter().filter(is_here).count()
+    let is_colocated =
+        |other: &&SocketAddr| other.ip() == own || own.is_loopback() && other.ip().is_loopback();
+    replicas.iter().filter(is_colocated).count()
 }
 
-/// The least of what bounds this process, under the root of a file system.
+/// Returns the lowest memory limit of this process, reading `/proc` and `/sys` under `root`.
 fn memory_bytes(root: &Path) -> Option<u64> {
-    let groups = read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
-    let bounds = groups.lines().filter_map(|line| {
+    let cgroups = read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
+    let limits = cgroups.lines().filter_map(|line| {
         let (_, line) = line.split_once(':')?;
         let (controllers, path) = line.split_once(':')?;
-        group_bytes(root, controllers, path)
+        cgroup_bytes(root, controllers, path)
     });
-    bounds.chain(machine_bytes(root)).min()
+    limits.chain(host_bytes(root)).min()
 }
 
-fn machine_bytes(root: &Path) -> Option<u64> {
+fn host_bytes(root: &Path) -> Option<u64> {
     let text = read_to_string(root.join("proc/meminfo")).ok()?;
     let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     Some(total.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
 }
 
-/// A group is bounded by those that it is in as well. In a container the path may be one that only the host sees; what bounds the
-/// container is then at the top.
-fn group_bytes(root: &Path, controllers: &str, path: &str) -> Option<u64> {
+/// Returns the lowest limit of a cgroup and its ancestors. In a container, the path may exist only on the
+/// host, and the container's limit is at the root.
+fn cgroup_bytes(root: &Path, controllers: &str, path: &str) -> Option<u64> {
     let (mounts, file): (&[&str], _) = if controllers.is_empty() {
         (&["sys/fs/cgroup", "sys/fs/cgroup/unified"], "memory.max")
     } else if controllers.split(',').any(|name| name == "memory") {
@@ -52,10 +53,10 @@ fn group_bytes(root: &Path, controllers: &str, path: &str) -> Option<u64> {
     } else {
         return None;
     };
-    let groups = Path::new(path.trim_start_matches('/')).ancestors();
+    let cgroups = Path::new(path.trim_start_matches('/')).ancestors();
     let files =
-        groups.flat_map(|group| mounts.iter().map(move |mount| root.join(mount).join(group).join(file)));
-    // A group without a bound says "max".
+        cgroups.flat_map(|group| mounts.iter().map(move |mount| root.join(mount).join(group).join(file)));
+    // An unlimited cgroup has "max", which does not parse.
     files.filter_map(|file| read_to_string(file).ok()?.trim().parse().ok()).min()
 }
 
@@ -65,8 +66,8 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    /// What is found in a file system that holds these files.
-    fn found(files: &[(&str, &str)]) -> Option<u64> {
+    /// Returns the limit found in a file system with these files.
+    fn limit_with(files: &[(&str, &str)]) -> Option<u64> {
         let root = tempfile::tempdir().unwrap();
         for (path, text) in files {
             let path = root.path().join(path);
@@ -77,41 +78,41 @@ mod tests {
     }
 
     #[test]
-    fn the_least_bound_counts() {
-        let machine = ("proc/meminfo", "MemTotal:        8388608 kB\nMemFree:         100 kB\n");
-        assert_eq!(found(&[]), None);
-        assert_eq!(found(&[machine]), Some(8 * GIB));
+    fn lowest_limit_applies() {
+        let meminfo = ("proc/meminfo", "MemTotal:        8388608 kB\nMemFree:         100 kB\n");
+        assert_eq!(limit_with(&[]), None);
+        assert_eq!(limit_with(&[meminfo]), Some(8 * GIB));
 
-        let second = |own, parent, top| {
-            found(&[
-                machine,
+        let v2 = |own, parent, top| {
+            limit_with(&[
+                meminfo,
                 ("proc/self/cgroup", "0::/a.slice/b.service\n"),
                 ("sys/fs/cgroup/a.slice/b.service/memory.max", own),
                 ("sys/fs/cgroup/a.slice/memory.max", parent),
                 ("sys/fs/cgroup/memory.max", top),
             ])
         };
-        assert_eq!(second("max\n", "max\n", "max\n"), Some(8 * GIB));
-        assert_eq!(second("1073741824\n", "max\n", "max\n"), Some(GIB));
-        assert_eq!(second("max\n", "2147483648\n", "max\n"), Some(2 * GIB), "of the group around it");
-        assert_eq!(second("99999999999\n", "max\n", "max\n"), Some(8 * GIB), "more than there is");
+        assert_eq!(v2("max\n", "max\n", "max\n"), Some(8 * GIB));
+        assert_eq!(v2("1073741824\n", "max\n", "max\n"), Some(GIB));
+        assert_eq!(v2("max\n", "2147483648\n", "max\n"), Some(2 * GIB), "the parent's limit");
+        assert_eq!(v2("99999999999\n", "max\n", "max\n"), Some(8 * GIB), "above physical memory");
 
-        let first = ("proc/self/cgroup", "5:cpu,cpuacct:/x\n4:memory:/docker/1\n1:name=systemd:/\n0::/\n");
-        let boundless = ("sys/fs/cgroup/memory/docker/1/memory.limit_in_bytes", "9223372036854771712\n");
+        let v1 = ("proc/self/cgroup", "5:cpu,cpuacct:/x\n4:memory:/docker/1\n1:name=systemd:/\n0::/\n");
+        let unlimited = ("sys/fs/cgroup/memory/docker/1/memory.limit_in_bytes", "9223372036854771712\n");
         let container = ("sys/fs/cgroup/memory/memory.limit_in_bytes", "536870912\n");
-        assert_eq!(found(&[machine, first, boundless]), Some(8 * GIB));
-        assert_eq!(found(&[machine, first, container]), Some(GIB / 2));
+        assert_eq!(limit_with(&[meminfo, v1, unlimited]), Some(8 * GIB));
+        assert_eq!(limit_with(&[meminfo, v1, container]), Some(GIB / 2));
     }
 
     #[test]
     fn members_at_one_address_share_the_memory() {
-        let beside = |addresses: &[&str]| {
+        let colocated = |addresses: &[&str]| {
             let replicas: Vec<SocketAddr> = addresses.iter().map(|a| a.parse().unwrap()).collect();
-            members_beside(&replicas, 0)
+            colocated_members(&replicas, 0)
         };
-        assert_eq!(beside(&["10.0.0.1:7100", "10.0.0.2:7100", "10.0.0.3:7100"]), 1);
-        assert_eq!(beside(&["10.0.0.1:7100", "10.0.0.1:7101", "10.0.0.3:7100"]), 2);
-        assert_eq!(beside(&["127.0.0.1:7100", "127.0.0.2:7100", "127.3.0.1:7100"]), 3);
-        assert_eq!(beside(&["[::1]:7100", "[::1]:7101"]), 2);
+        assert_eq!(colocated(&["10.0.0.1:7100", "10.0.0.2:7100", "10.0.0.3:7100"]), 1);
+        assert_eq!(colocated(&["10.0.0.1:7100", "10.0.0.1:7101", "10.0.0.3:7100"]), 2);
+        assert_eq!(colocated(&["127.0.0.1:7100", "127.0.0.2:7100", "127.3.0.1:7100"]), 3);
+        assert_eq!(colocated(&["[::1]:7100", "[::1]:7101"]), 2);
     }
 }

@@ -1,17 +1,17 @@
-//! A member of the group: the core with its endpoint and its storage.
+//! A running member: the protocol core with its endpoint, storage and threads.
 
 mod addresses;
 mod admin;
 mod app_thread;
 mod builder;
 mod census;
-mod compat;
 pub mod driver;
 mod handle;
 mod inspect;
-mod key_source;
+pub(crate) mod key_source;
 pub mod local;
 mod memory;
+pub mod metrics;
 pub mod names;
 pub mod opening;
 mod openmetrics;
@@ -24,17 +24,18 @@ mod startup;
 mod status;
 pub mod status_client;
 mod thread;
-pub mod vitals;
 mod watchdog;
 
 pub use crate::config::group::Group;
 pub use admin::Admin;
 pub use builder::Builder;
-pub use compat::{config, hatch, key_file};
-pub use driver::handover::TransferError;
+pub use driver::leadership_transfer::TransferError;
 pub use handle::{Node, RawNode};
 pub use probes::{Health, Probes};
 pub use safe_to_stop::NotSafe;
 pub use settings::ReloadError;
 pub use startup::{StartMode, Startup};
 pub use status::{Role, Status, Stopped, Watch};
+
+#[doc(hidden)]
+pub use crate::compat::node::*;

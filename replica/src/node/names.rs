@@ -1,5 +1,5 @@
-//! The hosts that a cluster.toml names: waited for at the start, and followed from then on by a thread of its own, for a lookup may
-//! take seconds.
+//! Resolves the host names in cluster.toml: at startup, and then periodically on a separate thread, because a
+//! lookup can take seconds.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,63 +14,66 @@ use crate::client::queue::lock;
 use crate::config::group::Group;
 use crate::config::{ConfigError, hosts};
 
-/// What a data directory has of them.
+/// The file in the data directory that caches the resolved addresses.
 const FILE: &str = "hosts.json";
-/// Between two lookups.
-const PAUSE: Duration = Duration::from_secs(5);
-/// Between two tries to start, and between lookups while a name is missing.
-pub(super) const TRY_AGAIN: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between startup attempts, and between lookups while a name is missing.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Addresses by host.
-pub(super) type Book = BTreeMap<String, Vec<IpAddr>>;
+pub(super) type HostAddresses = BTreeMap<String, Vec<IpAddr>>;
 
-/// Reads a cluster.toml for a member, and waits for hosts that are not known yet: those of a new group may start in any order. One that
-/// is gone, and its name too, is where it was when this member started last. `tell` hears what is waited for.
-pub fn load(path: &Path, data_dir: Option<&Path>, mut tell: impl FnMut(&str)) -> Result<Group, ConfigError> {
-    let book = recall(data_dir);
-    let mut told = String::new();
+/// Reads a member's cluster.toml, and waits until its host names resolve, because the hosts of a new group
+/// start in any order. A name that no longer resolves keeps its address from the last start. `notify` gets
+/// the reason for waiting.
+pub fn load(
+    path: &Path,
+    data_dir: Option<&Path>,
+    mut notify: impl FnMut(&str),
+) -> Result<Group, ConfigError> {
+    let cached = read_cached(data_dir);
+    let mut last_message = String::new();
     loop {
         let mut look_up =
-            |host: &str| hosts::system(host).or_else(|error| book.get(host).cloned().ok_or(error));
+            |host: &str| hosts::system(host).or_else(|error| cached.get(host).cloned().ok_or(error));
         match Group::load_with(path, &mut look_up) {
             Err(error @ ConfigError::UnknownHost { .. }) => {
                 let text = format!("{error} This replica waits until the name resolves");
-                if told != text {
-                    tell(&text);
-                    told = text;
+                if last_message != text {
+                    notify(&text);
+                    last_message = text;
                 }
-                std::thread::sleep(TRY_AGAIN);
+                std::thread::sleep(RETRY_INTERVAL);
             }
             loaded => return loaded,
         }
     }
 }
 
-/// Writes down where the hosts of a group are, for [`load`].
+/// Caches the group's resolved addresses for [`load`].
 pub fn remember(group: &Group, data_dir: &Path) -> io::Result<()> {
-    let mut book = book(group);
-    book.retain(|_, addresses| !addresses[0].is_unspecified());
-    if book.is_empty() {
+    let mut cached = host_addresses(group);
+    cached.retain(|_, addresses| !addresses[0].is_unspecified());
+    if cached.is_empty() {
         return Ok(());
     }
-    // One that is cut short is as good as none.
-    std::fs::write(data_dir.join(FILE), serde_json::to_vec(&book)?)
+    // The write need not be atomic, because a truncated file is ignored.
+    std::fs::write(data_dir.join(FILE), serde_json::to_vec(&cached)?)
 }
 
-fn recall(data_dir: Option<&Path>) -> Book {
+fn read_cached(data_dir: Option<&Path>) -> HostAddresses {
     let bytes = data_dir.and_then(|dir| std::fs::read(dir.join(FILE)).ok());
     bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
-fn book(group: &Group) -> Book {
+fn host_addresses(group: &Group) -> HostAddresses {
     let named = group.host_names.addresses.iter();
     named.map(|(index, name)| (hosts::split(name).0.to_owned(), vec![group.replicas[*index].ip()])).collect()
 }
 
-/// What is known of a host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Answer {
-    Wanted,
+enum Resolution {
+    Pending,
     Known(Vec<IpAddr>),
     /// The last addresses of a name that no longer resolves.
     Stale(Vec<IpAddr>),
@@ -79,62 +82,63 @@ enum Answer {
 
 #[derive(Debug, Default)]
 struct Shared {
-    answers: Mutex<BTreeMap<String, Answer>>,
-    news: AtomicBool,
+    resolutions: Mutex<BTreeMap<String, Resolution>>,
+    changed: AtomicBool,
 }
 
 impl Shared {
-    fn look(&self) {
-        let hosts: Vec<String> = lock(&self.answers).keys().cloned().collect();
+    fn refresh(&self) {
+        let hosts: Vec<String> = lock(&self.resolutions).keys().cloned().collect();
         for host in hosts {
-            let answer = match hosts::system(&host) {
+            let resolution = match hosts::system(&host) {
                 Ok(mut addresses) => {
                     addresses.sort_unstable();
                     addresses.dedup();
-                    Answer::Known(addresses)
+                    Resolution::Known(addresses)
                 }
-                Err(error) => Answer::Unknown(error.to_string()),
+                Err(error) => Resolution::Unknown(error.to_string()),
             };
-            let mut answers = lock(&self.answers);
-            let before = answers.get(&host);
-            // Without its name a host stays where it is.
-            let answer = match (before, answer) {
-                (Some(Answer::Known(last) | Answer::Stale(last)), Answer::Unknown(_)) => {
-                    Answer::Stale(last.clone())
+            let mut resolutions = lock(&self.resolutions);
+            let before = resolutions.get(&host);
+            // A name that stops resolving keeps its last addresses.
+            let resolution = match (before, resolution) {
+                (Some(Resolution::Known(last) | Resolution::Stale(last)), Resolution::Unknown(_)) => {
+                    Resolution::Stale(last.clone())
                 }
-                (_, answer) => answer,
+                (_, resolution) => resolution,
             };
-            if before != Some(&answer) {
-                answers.insert(host, answer);
-                self.news.store(true, Ordering::Release);
+            if before != Some(&resolution) {
+                resolutions.insert(host, resolution);
+                self.changed.store(true, Ordering::Release);
             }
         }
     }
 }
 
-/// Follows the hosts of a group.
+/// Tracks the addresses of a group's host names.
 #[derive(Debug)]
-pub(super) struct Names {
+pub(super) struct NameCache {
     shared: Arc<Shared>,
     /// Wakes the resolver thread, which ends when this is dropped.
     wake: OnceLock<SyncSender<()>>,
 }
 
-impl Names {
+impl NameCache {
     pub fn new(group: &Group) -> Self {
         let shared = Shared::default();
-        lock(&shared.answers).extend(book(group).into_iter().map(|(host, ips)| (host, Answer::Known(ips))));
+        lock(&shared.resolutions)
+            .extend(host_addresses(group).into_iter().map(|(host, ips)| (host, Resolution::Known(ips))));
         Self { shared: Arc::new(shared), wake: OnceLock::new() }
     }
 
     /// Resolves the group's names on this thread, falling back on `earlier`, then on the addresses of the last start.
-    pub fn resolve(group: &Group, data_dir: Option<&Path>, earlier: &Book) -> Self {
-        let (names, mut last) = (Self::new(group), recall(data_dir));
+    pub fn resolve(group: &Group, data_dir: Option<&Path>, earlier: &HostAddresses) -> Self {
+        let (names, mut last) = (Self::new(group), read_cached(data_dir));
         last.extend(earlier.clone());
-        for (host, answer) in lock(&names.shared.answers).iter_mut() {
-            *answer = last.remove(host).map_or(Answer::Wanted, Answer::Stale);
+        for (host, resolution) in lock(&names.shared.resolutions).iter_mut() {
+            *resolution = last.remove(host).map_or(Resolution::Pending, Resolution::Stale);
         }
-        names.shared.look();
+        names.shared.refresh();
         names
     }
 
@@ -142,13 +146,14 @@ impl Names {
     /// address. Orchestrators reuse addresses, so a stale record can point to another member.
     pub fn look_up_for(&self, group: &Group, me: usize, host: &str) -> io::Result<Vec<IpAddr>> {
         let mut addresses = self.look_up(host)?;
-        let answers = lock(&self.shared.answers);
+        let resolutions = lock(&self.shared.resolutions);
         let host_of = |member| group.host_names.addresses.get(&member).map(|name| hosts::split(name).0);
-        let is_stale = matches!(answers.get(host), Some(Answer::Stale(_)));
-        let claims = |member: usize, ip: &IpAddr| match host_of(member).and_then(|host| answers.get(host)) {
+        let is_stale = matches!(resolutions.get(host), Some(Resolution::Stale(_)));
+        let claims = |member: usize, ip: &IpAddr| match host_of(member).and_then(|host| resolutions.get(host))
+        {
             _ if member == me && group.replicas[me].ip() == *ip => true,
-            Some(Answer::Known(ips)) => ips.contains(ip),
-            Some(Answer::Stale(ips)) => (is_stale || member == me) && ips.contains(ip),
+            Some(Resolution::Known(ips)) => ips.contains(ip),
+            Some(Resolution::Stale(ips)) => (is_stale || member == me) && ips.contains(ip),
             _ => group.replicas[member].ip() == *ip,
         };
         let members = 0..group.replicas.len();
@@ -156,63 +161,65 @@ impl Names {
             members.clone().filter(|member| host_of(*member) == Some(host) && host_of(me) != Some(host))
         {
             let port = group.replicas[member].port();
-            for rival in
-                members.clone().filter(|rival| *rival != member && group.replicas[*rival].port() == port)
+            for other in
+                members.clone().filter(|other| *other != member && group.replicas[*other].port() == port)
             {
-                addresses.retain(|ip| !claims(rival, ip));
+                addresses.retain(|ip| !claims(other, ip));
             }
         }
-        if addresses.is_empty() { hosts::nobody(host) } else { Ok(addresses) }
+        if addresses.is_empty() { hosts::unspecified(host) } else { Ok(addresses) }
     }
 
     /// Returns another member that has the address and port to which the name of `member` currently resolves.
     pub fn conflict(&self, group: &Group, member: usize) -> Option<usize> {
-        let answers = lock(&self.shared.answers);
-        let resolved = |member| match answers.get(hosts::split(group.host_names.addresses.get(&member)?).0) {
-            Some(Answer::Known(ips)) => Some(ips),
-            _ => None,
-        };
+        let resolutions = lock(&self.shared.resolutions);
+        let resolved =
+            |member| match resolutions.get(hosts::split(group.host_names.addresses.get(&member)?).0) {
+                Some(Resolution::Known(ips)) => Some(ips),
+                _ => None,
+            };
         let (ips, port) = (resolved(member)?, group.replicas[member].port());
         group.replicas.iter().enumerate().position(|(other, address)| {
-            let mut theirs = resolved(other).into_iter().flatten().copied().chain([address.ip()]);
-            other != member && address.port() == port && theirs.any(|ip| ips.contains(&ip))
+            let mut other_ips = resolved(other).into_iter().flatten().copied().chain([address.ip()]);
+            other != member && address.port() == port && other_ips.any(|ip| ips.contains(&ip))
         })
     }
 
-    /// Begins to look.
-    pub fn follow(&self) -> io::Result<()> {
+    /// Starts the resolver thread.
+    pub fn start_resolver(&self) -> io::Result<()> {
         let (shared, (wake, woken)) = (Arc::clone(&self.shared), sync_channel(1));
         self.wake.get_or_init(|| wake);
         let resolve = move || {
-            let mut pause = TRY_AGAIN;
+            let mut pause = RETRY_INTERVAL;
             while woken.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected) {
-                shared.look();
-                let is_missing =
-                    lock(&shared.answers).values().any(|answer| matches!(answer, Answer::Stale(_)));
-                pause = if is_missing { TRY_AGAIN } else { PAUSE };
+                shared.refresh();
+                let is_missing = lock(&shared.resolutions)
+                    .values()
+                    .any(|resolution| matches!(resolution, Resolution::Stale(_)));
+                pause = if is_missing { RETRY_INTERVAL } else { REFRESH_INTERVAL };
             }
         };
         std::thread::Builder::new().name("electrode-names".into()).spawn(resolve).map(drop)
     }
 
-    /// Whether something has changed since the last time.
-    pub fn take_news(&self) -> bool {
-        self.shared.news.load(Ordering::Relaxed) && self.shared.news.swap(false, Ordering::Acquire)
+    /// Returns whether a result has changed since the last call.
+    pub fn take_changed(&self) -> bool {
+        self.shared.changed.load(Ordering::Relaxed) && self.shared.changed.swap(false, Ordering::Acquire)
     }
 
-    /// What is known. `WouldBlock`: there will be news.
+    /// Returns the cached addresses of `host`, or `WouldBlock` if the lookup is pending.
     pub fn look_up(&self, host: &str) -> io::Result<Vec<IpAddr>> {
-        let mut answers = lock(&self.shared.answers);
-        let answer = answers.get(host).cloned().unwrap_or(Answer::Wanted);
-        if let Answer::Known(addresses) | Answer::Stale(addresses) = answer {
+        let mut resolutions = lock(&self.shared.resolutions);
+        let resolution = resolutions.get(host).cloned().unwrap_or(Resolution::Pending);
+        if let Resolution::Known(addresses) | Resolution::Stale(addresses) = resolution {
             return Ok(addresses);
         }
         if let Some(wake) = self.wake.get() {
-            answers.insert(host.to_owned(), Answer::Wanted);
+            resolutions.insert(host.to_owned(), Resolution::Pending);
             let _ = wake.try_send(());
         }
-        match answer {
-            Answer::Unknown(reason) => Err(io::Error::new(io::ErrorKind::NotFound, reason)),
+        match resolution {
+            Resolution::Unknown(reason) => Err(io::Error::new(io::ErrorKind::NotFound, reason)),
             _ => Err(io::ErrorKind::WouldBlock.into()),
         }
     }
@@ -225,7 +232,7 @@ mod tests {
     const NAMED: &str = "group = 1\n[[replicas]]\nindex = 0\naddress = \"localhost:7100\"\n";
 
     #[test]
-    fn a_host_without_its_name_is_where_it_was() {
+    fn unresolvable_host_keeps_cached_address() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("cluster.toml");
         std::fs::write(&file, NAMED).unwrap();
@@ -233,10 +240,10 @@ mod tests {
         assert!(group.replicas[0].ip().is_loopback());
         remember(&group, dir.path()).unwrap();
 
-        let book = std::fs::read_to_string(dir.path().join(FILE)).unwrap();
-        // No name server knows a name that ends so.
+        let cached = std::fs::read_to_string(dir.path().join(FILE)).unwrap();
+        // Names under `.invalid` never resolve.
         let gone = |text: &str| text.replace("localhost", "gone.invalid");
-        std::fs::write(dir.path().join(FILE), gone(&book)).unwrap();
+        std::fs::write(dir.path().join(FILE), gone(&cached)).unwrap();
         std::fs::write(&file, gone(NAMED)).unwrap();
         assert_eq!(load(&file, Some(dir.path()), |text| panic!("{text}")).unwrap().replicas, group.replicas);
     }
@@ -247,8 +254,9 @@ mod tests {
         let group: Group =
             crate::ClusterConfig::parse(&format!("group = 1\nreplicas = [{entries}]")).unwrap().into();
         let ip = |host| IpAddr::from([host; 4]);
-        let (known, stale) = (|host| Answer::Known(vec![ip(host)]), |host| Answer::Stale(vec![ip(host)]));
-        for (answers, expected, conflict) in [
+        let (known, stale) =
+            (|host| Resolution::Known(vec![ip(host)]), |host| Resolution::Stale(vec![ip(host)]));
+        for (resolutions, expected, conflict) in [
             ([known(1), known(2), stale(3)], [1, 2, 3], None),
             ([known(1), known(3), stale(3)], [1, 3, 0], None),
             ([known(1), stale(3), known(3)], [1, 0, 3], None),
@@ -256,9 +264,12 @@ mod tests {
             ([known(1), known(1), stale(1)], [1, 0, 0], Some(0)),
             ([stale(1), known(1), known(3)], [1, 0, 3], Some(0)),
         ] {
-            let names = Names::new(&group);
-            lock(&names.shared.answers).values_mut().zip(answers).for_each(|(slot, answer)| *slot = answer);
-            let found = group.locate(&mut |host| names.look_up_for(&group, 0, host)).unwrap();
+            let names = NameCache::new(&group);
+            lock(&names.shared.resolutions)
+                .values_mut()
+                .zip(resolutions)
+                .for_each(|(slot, resolution)| *slot = resolution);
+            let found = group.resolve_all(&mut |host| names.look_up_for(&group, 0, host)).unwrap();
             assert_eq!(found, expected.map(|host| (ip(host), 7100).into()));
             let mut located = group.clone();
             located.replicas = found;
@@ -267,11 +278,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_for_is_looked_up_elsewhere() {
-        let names = Names::new(&Group::new(1, vec![([127, 0, 0, 1], 7100).into()]));
-        names.follow().unwrap();
+    fn lookup_runs_in_background() {
+        let names = NameCache::new(&Group::new(1, vec![([127, 0, 0, 1], 7100).into()]));
+        names.start_resolver().unwrap();
         assert_eq!(names.look_up("localhost").unwrap_err().kind(), io::ErrorKind::WouldBlock);
-        while !names.take_news() {
+        while !names.take_changed() {
             std::thread::yield_now();
         }
         assert!(names.look_up("localhost").unwrap()[0].is_loopback());

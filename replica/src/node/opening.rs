@@ -1,4 +1,4 @@
-//! From a configuration to a member that can run: its directory, its endpoint, what it remembers.
+//! Opens a member's data directory and endpoint, and builds its driver from the stored state.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -20,11 +20,11 @@ use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
 use crate::config::{ClusterConfig, ConfigError, Durability};
 use crate::core::service::Service;
-use crate::core::snapshot::encoded::ReadParts;
+use crate::core::snapshot::encoded::ReadChunks;
 use crate::core::{CLIENT_SESSIONS_MAX, ReplicaConfig, StartError};
-use crate::machine::{Maker, StateMachine};
+use crate::machine::{Factory, StateMachine};
 use crate::on_disk::{CHECKPOINT_BYTES, Lifetime, MachineError};
-use crate::storage::{self, Empty, MemoryStorage, StorageError};
+use crate::storage::{self, IfEmpty, MemoryStorage, StorageError};
 
 /// Why a member cannot start.
 #[derive(thiserror::Error)]
@@ -99,8 +99,7 @@ impl OpenError {
     }
 }
 
-/// Answers that a leader's kernel can give by itself.
-const ANSWERS: u32 = 4096;
+const READ_CACHE_ENTRIES: u32 = 4096;
 
 /// A [`Builder`] for callers that run the [`Driver`] themselves.
 pub type Opening = Builder<Opened>;
@@ -122,7 +121,7 @@ impl Opening {
 }
 
 impl<N> Builder<N> {
-    /// Opens directory and endpoint, in the network namespace of this thread. All that takes privileges is done then.
+    /// Opens the directory and the endpoint, in this thread's network namespace. Nothing after this needs privileges.
     pub(super) fn open_replica(mut self) -> Result<Opened, OpenError> {
         let (members, id) = (self.group.replicas.len(), ReplicaId(self.id));
         if id.index() >= members {
@@ -135,15 +134,14 @@ impl<N> Builder<N> {
         let key_file = self.keys.as_mut().map(|keys| keys.read_for(needs_key)).transpose()?;
         let bound = self.group.bind_address(self.id).map_err(OpenError::listen(&self.group, self.id))?;
         let restore = match &self.backup {
-            Some(_) if self.empty == Empty::Lost => return Err(BackupError::Replacement.into()),
+            Some(_) if self.if_empty == IfEmpty::Lost => return Err(BackupError::Replacement.into()),
             Some(file) => {
-                self.empty = Empty::New;
+                self.if_empty = IfEmpty::New;
                 Some(Restore::prepare(file, self.data_dir.as_deref())?)
             }
             None => None,
         };
-        // D4: whatever an earlier process of this replica attached is gone with it; the directory's lock says that
-        // no other process is left.
+        // D4: the directory's lock proves that the previous process has exited, and its programs ended with it.
         let (durability, config_hash) = (self.group.durability, self.group.config_hash());
         let mut stored = match &self.data_dir {
             Some(dir) => {
@@ -155,7 +153,7 @@ impl<N> Builder<N> {
                     durability,
                     id,
                     config_hash,
-                    self.empty,
+                    self.if_empty,
                     window,
                 )?
             }
@@ -175,8 +173,8 @@ impl<N> Builder<N> {
                 config.members[member] = address;
             }
         }
-        if self.answers_again && self.group.read_leases && self.group.kernel_reads {
-            config.answers = ANSWERS;
+        if self.read_cache && self.group.read_leases && self.group.kernel_reads {
+            config.answers = READ_CACHE_ENTRIES;
         }
         if let Some(change) = self.endpoint {
             change(&mut config);
@@ -191,16 +189,19 @@ impl<N> Builder<N> {
         if let Some(log) = &mut stored.kernel_log
             && endpoint.logs_in_kernel()
         {
-            log.begin()?;
+            log.mark_in_use()?;
         }
         let replicas = &self.group.replicas;
-        let beside = if self.one_machine { members } else { memory::members_beside(replicas, id.index()) };
-        let state_bytes_max =
-            self.state_bytes_max.or(self.group.state_bytes_max).or_else(|| memory::state_bytes_max(beside));
-        let begins_with_all = self.begins_with_all;
+        let colocated =
+            if self.one_machine { members } else { memory::colocated_members(replicas, id.index()) };
+        let state_bytes_max = self
+            .state_bytes_max
+            .or(self.group.state_bytes_max)
+            .or_else(|| memory::state_bytes_max(colocated));
+        let waits_for_all = self.waits_for_all;
         Ok(Opened {
             group: self.group,
-            begins_with_all,
+            waits_for_all,
             state_bytes_max,
             id,
             keys: self.keys,
@@ -212,10 +213,10 @@ impl<N> Builder<N> {
     }
 }
 
-/// A member that holds its directory and its address, and needs no privileges any more.
+/// A member whose directory is locked and whose endpoint is open. It needs no more privileges.
 pub struct Opened {
     pub(super) group: Group,
-    begins_with_all: bool,
+    waits_for_all: bool,
     state_bytes_max: Option<u64>,
     pub(super) id: ReplicaId,
     keys: Option<KeySource>,
@@ -226,31 +227,31 @@ pub struct Opened {
 }
 
 impl Opened {
-    /// What was repaired in the directory, one line each.
+    /// Returns a line for each repair of the data directory.
     pub fn warnings(&self) -> &[String] {
         &self.stored.warnings
     }
 
-    /// The endpoint.
+    /// Returns the endpoint.
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
 
-    /// Which backend was chosen, and why.
+    /// Returns the chosen backend, and the reason.
     pub fn choice(&self) -> &Choice {
         self.endpoint.choice()
     }
 
-    /// Where its keys come from.
+    /// Returns the key source.
     pub fn keys(&self) -> Option<&KeySource> {
         self.keys.as_ref()
     }
 
-    /// The member itself, with what it remembers.
-    pub fn into_driver<M: StateMachine>(self, machines: Maker<M>) -> Result<Driver<M>, OpenError> {
+    /// Loads the stored state, and creates the driver.
+    pub fn into_driver<M: StateMachine>(self, factory: Factory<M>) -> Result<Driver<M>, OpenError> {
         let Self {
             group,
-            begins_with_all,
+            waits_for_all,
             state_bytes_max,
             id,
             keys,
@@ -259,7 +260,7 @@ impl Opened {
             restore,
             mut endpoint,
         } = self;
-        let mut machine = machines.make();
+        let mut machine = factory.make();
         if let Some(dir) = data_dir.as_ref().filter(|_| !stored.first_life) {
             storage::check_machine(dir, &machine, &stored.log)?;
         }
@@ -267,8 +268,8 @@ impl Opened {
         // A repeated restore continues from the files that its checkpoint names.
         let has_files = stored.snapshot.is_some() && machine.as_on_disk().is_some();
         let mut loaded = match restore.filter(|_| !has_files) {
-            Some(restore) => Some(restore.install(machines.make(), &mut stored, durable)?),
-            None => load_snapshot(&mut stored, &machines, data_dir.clone().unwrap_or_default())?,
+            Some(restore) => Some(restore.install(factory.make(), &mut stored, durable)?),
+            None => load_snapshot(&mut stored, &factory, data_dir.clone().unwrap_or_default())?,
         };
         let mut state_dirs = None;
         if let Some(machine) = loaded.as_mut().map_or(machine.as_on_disk(), |(service, _)| service.on_disk())
@@ -280,23 +281,23 @@ impl Opened {
         }
 
         let machine_id = machine.machine_id();
-        let machines = machines.starting_with(machine);
+        let factory = factory.starting_with(machine);
         let mut config = replica_config(&group, id, stored.persisted.incarnation);
         if state_dirs.is_some() {
             config.snapshot_bytes = CHECKPOINT_BYTES;
         }
-        config.begins_with_all = begins_with_all;
+        config.begins_with_all = waits_for_all;
         config.payload_bytes_max = group.payload_bytes_max as usize;
         config.jumbo_bytes_max = group.prepare_bytes_max() as usize;
-        config.kernel_answers = endpoint.answers().is_some();
-        config.takes_trains = endpoint.takes_trains();
+        config.kernel_answers = endpoint.read_cache().is_some();
+        config.takes_trains = endpoint.supports_gso();
         config.follower_reads = group.follower_reads;
-        config.recover_at_ns = endpoint.earlier_life_ends_ns();
+        config.recover_at_ns = endpoint.previous_incarnation_expiry_ns();
         // The snapshot is decoded already.
         stored.snapshot = None;
-        let memory = stored.load_into(&mut config);
+        let stored_state = stored.load_into(&mut config);
         let mut replica =
-            crate::core::Replica::start_loaded(endpoint.now_ns(), config, memory, machines, loaded)?;
+            crate::core::Replica::start_loaded(endpoint.now_ns(), config, stored_state, factory, loaded)?;
         if group.durability == Durability::Process {
             replica.require_version(crate::wire::info::Version::RECONFIGURATION);
         }
@@ -305,14 +306,14 @@ impl Opened {
         }
         let mut driver = Driver::new(endpoint, replica, stored.storage, group.log_slots)?;
         if let Some(Err(error)) = data_dir.map(|dir| storage::machine_file::record(&dir, machine_id)) {
-            // A full disk must not stop a member in `memory` mode. The next start tries again.
+            // A full disk must not stop a member in `stored_state` mode. The next start tries again.
             driver.warn(&format!("cannot record the state machine in the data directory: {error}"));
         }
         driver.advertise(group.replicas.clone());
         driver.joins = group.joins;
         driver.state_dirs = state_dirs;
-        driver.renew_from(keys);
-        driver.close_with(stored.kernel_log);
+        driver.set_key_source(keys);
+        driver.set_pinned_log(stored.kernel_log);
         driver.scale_snapshot_interval();
         Ok(driver)
     }
@@ -327,15 +328,15 @@ impl fmt::Debug for Opened {
 /// Streams the stored snapshot, if there is one, into a new machine.
 fn load_snapshot<M: StateMachine>(
     stored: &mut storage::Opened,
-    machines: &Maker<M>,
+    factory: &Factory<M>,
     dir: PathBuf,
 ) -> Result<Option<(Service<M>, OpNumber)>, OpenError> {
     let Some((expected, _)) = stored.snapshot.take() else { return Ok(None) };
     let reader = stored.storage.open_snapshot()?.expect("the storage was opened with a snapshot");
     let total_bytes = reader.limit();
-    let mut parts = ReadParts::new(reader, total_bytes);
-    let restored = Service::restore_parts(machines.make(), &mut parts, total_bytes, CLIENT_SESSIONS_MAX);
-    parts.finish().map_err(StorageError::io("reading the snapshot in", dir))?;
+    let mut chunks = ReadChunks::new(reader, total_bytes);
+    let restored = Service::restore_parts(factory.make(), &mut chunks, total_bytes, CLIENT_SESSIONS_MAX);
+    chunks.finish().map_err(StorageError::io("reading the snapshot in", dir))?;
     let (service, op) = restored.map_err(StartError::from)?;
     if op == expected { Ok(Some((service, op))) } else { Err(StartError::Misnamed(op).into()) }
 }
@@ -346,12 +347,12 @@ pub(crate) fn endpoint_config(group: &ClusterConfig, id: ReplicaId, incarnation:
     endpoint.group = group.group;
     endpoint.config_hash = group.config_hash();
     endpoint.incarnation = incarnation;
-    // Known by introduction only (formation.rs).
+    // The handshake supplies the peers' incarnations.
     endpoint.peer_incarnation = 0;
     endpoint.may_grow = true;
     endpoint.offloads = offloads;
     endpoint.log_slots = group.log_slots;
-    // Whatever its own file says, a member passes on the batches that are in its log.
+    // A member must be able to forward any batch in its log, regardless of its own `mtu`.
     endpoint.payload_bytes_max = Some(endpoint.jumbo_room(usize::MAX));
     endpoint.slot_payload_bytes = Some(group.prepare_bytes_max() as usize);
     endpoint.quorum_window = group.quorum_window;
@@ -365,13 +366,13 @@ pub(crate) fn replica_config(group: &ClusterConfig, me: ReplicaId, incarnation: 
     replica.observers = group.observers;
     replica.window_ops = group.window_ops();
     replica.durable = group.durability != Durability::Memory;
-    pace(&mut replica, group);
+    apply_timing(&mut replica, group);
     replica.vow_ns = if group.read_leases { replica.vow_ns_max.min(replica.leader_timeout_ns) } else { 0 };
     replica
 }
 
-/// What may change while the replica runs.
-pub(super) fn pace(replica: &mut ReplicaConfig, group: &ClusterConfig) {
+/// Applies the settings that a reload can change.
+pub(super) fn apply_timing(replica: &mut ReplicaConfig, group: &ClusterConfig) {
     const MS: u64 = 1_000_000;
     let timeouts = &group.timeouts;
     replica.batching = group.batching;

@@ -2,12 +2,12 @@
 
 use std::fmt::Display;
 
-use super::vitals::Vitals;
+use super::metrics::Metrics;
 use crate::core::MachineCall;
-use crate::core::stages::Times;
+use crate::core::reply_counters::Outcome;
+use crate::core::stages::Histogram;
 use crate::core::status::{RoleName, Transfer};
-use crate::core::tally::Outcome;
-use crate::machine::Verb;
+use crate::machine::RequestKind;
 
 #[derive(Default)]
 struct Page {
@@ -39,7 +39,7 @@ impl Page {
         self.family("gauge", name, help).sample("", value.into());
     }
 
-    fn histogram(&mut self, stage: &str, times: &Times) {
+    fn histogram(&mut self, stage: &str, times: &Histogram) {
         let (Self { text, name }, seconds) = (self, |ns| ns as f64 / 1e9);
         *text += &format!("{name}_sum{{stage=\"{stage}\"}} {:?}\n", seconds(times.sum_ns()));
         *text += &format!("{name}_count{{stage=\"{stage}\"}} {}\n", times.count());
@@ -64,10 +64,10 @@ fn outcome_label(outcome: Outcome) -> &'static str {
     }
 }
 
-impl Vitals {
+impl Metrics {
     /// Renders the metrics as OpenMetrics text.
     pub fn to_openmetrics(&self) -> String {
-        let Self { status, stages, answers, lag_ops, silent, machine } = self;
+        let Self { status, stages, answers: responses, lag_ops, silent: unreachable, machine } = self;
         let (mut page, replica, node) = (Page::default(), &status.replica, &status.node);
         page.gauge("leads", "1 if this replica is the leader", replica.role == RoleName::Leader);
         page.gauge("ready", "1 if this replica is the leader or is in contact with it", self.is_ready());
@@ -85,9 +85,9 @@ impl Vitals {
         page.gauge("diverged", "1 if this replica's state has diverged", replica.diverged.is_some());
         let help = "1 if acknowledgements and quorum counting are offloaded to the kernel";
         page.gauge("fast_path", help, node.has_programs() && node.bypassed.is_none());
-        if let Some(Transfer { bytes, of_bytes }) = replica.transfer {
+        if let Some(Transfer { bytes, of_bytes: total_bytes }) = replica.transfer {
             page.gauge("transfer_bytes", "Bytes received in the current state transfer", bytes);
-            page.gauge("transfer_of_bytes", "Total bytes of the current state transfer", of_bytes);
+            page.gauge("transfer_of_bytes", "Total bytes of the current state transfer", total_bytes);
         }
 
         page.gauge(
@@ -105,8 +105,8 @@ impl Vitals {
         .samples("call", MachineCall::ALL.into_iter().zip(machine.slow_calls));
 
         page.family("counter", "requests", "Client requests by kind and outcome");
-        for (verb, outcome, count) in answers.each() {
-            let kind = if verb == Verb::Read { "read" } else { "write" };
+        for (request_kind, outcome, count) in responses.iter() {
+            let kind = if request_kind == RequestKind::Read { "read" } else { "write" };
             page.sample(&format!("{{kind=\"{kind}\",outcome=\"{}\"}}", outcome_label(outcome)), count);
         }
         let events = [
@@ -133,10 +133,11 @@ impl Vitals {
         page.family("gauge", "member_lag_ops", "Replication lag of a follower in ops, as seen by the leader")
             .samples("member", lag_ops.iter().enumerate().filter_map(|(id, lag)| Some((id, (*lag)?))));
         page.family("gauge", "member_silent", "1 if the member does not respond to this replica")
-            .samples("member", silent.iter().copied().map(u64::from).enumerate());
-        let narrow = (0..silent.len()).map(|id| node.narrow.iter().any(|member| member.index() == id));
+            .samples("member", unreachable.iter().copied().map(u64::from).enumerate());
+        let black_holes =
+            (0..unreachable.len()).map(|id| node.narrow.iter().any(|member| member.index() == id));
         let help = "1 if only large packets to the member are lost (path MTU black hole)";
-        page.family("gauge", "member_narrow", help).samples("member", narrow.map(u64::from).enumerate());
+        page.family("gauge", "member_narrow", help).samples("member", black_holes.map(u64::from).enumerate());
 
         page.family("counter", "kernel_packets", "Packets handled by the kernel programs, by verdict")
             .samples("verdict", node.verdicts.clone());

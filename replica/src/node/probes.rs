@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
+use super::metrics::Monitor;
 use super::safe_to_stop::{NotSafe, StopCheck};
 use super::status::Role;
 use super::status_client::{StatusClient, leader};
-use super::vitals::Monitor;
 use crate::client::session::Group;
 
 /// The result of [`Probes::health`].
@@ -61,18 +61,18 @@ impl Probes {
 
     /// Checks liveness and readiness. Unlike [`Node::status`](crate::Node::status), this detects a node that hangs.
     pub fn health(&self, timeout: Duration) -> Health {
-        match self.monitor.look(timeout) {
-            Some(vitals) if vitals.machine.is_hung => Health::Hung,
-            Some(vitals) if vitals.machine.is_failing => Health::Failing,
-            Some(vitals) if vitals.is_ready() => Health::Ready(vitals.status.replica.role),
-            Some(vitals) => Health::NotReady(vitals.status.replica.role),
+        match self.monitor.sample(timeout) {
+            Some(metrics) if metrics.machine.is_hung => Health::Hung,
+            Some(metrics) if metrics.machine.is_failing => Health::Failing,
+            Some(metrics) if metrics.is_ready() => Health::Ready(metrics.status.replica.role),
+            Some(metrics) => Health::NotReady(metrics.status.replica.role),
             None => Health::Unresponsive,
         }
     }
 
     /// Returns the metrics as OpenMetrics (Prometheus) text, or `None` if the node does not respond in time.
     pub fn metrics(&self, timeout: Duration) -> Option<String> {
-        self.monitor.look(timeout).map(|vitals| vitals.to_openmetrics())
+        self.monitor.sample(timeout).map(|metrics| metrics.to_openmetrics())
     }
 
     /// Waits until the group can spare this node: enough other voters hold all committed ops and acknowledge a new one.

@@ -1,4 +1,4 @@
-//! What a running replica process says of itself: the replica's status, and how its packets travel.
+//! The status reply of a running replica: its protocol state, process and packet counters.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use electrode::types::ReplicaId;
 use electrode::{Endpoint, Traffic};
 use serde::{Deserialize, Serialize};
 
-use crate::client::session::SHORT_BYTES;
+use crate::client::session::MIN_MTU_PAYLOAD_BYTES;
 use crate::config::key_file::KeyIds;
 use crate::core::status::Status;
 use crate::wire::message;
@@ -23,84 +23,84 @@ pub struct NodeStatus {
     pub node: Node,
 }
 
-/// Whether a process is about to end, as it tells the others: of those that the group needs no two may go at once.
+/// A member's announcement that it is about to stop. It keeps two members that the group needs from stopping together.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Leaving {
-    /// It stays, or lets another one go first.
+    /// The member is not stopping, or lets another member stop first.
     #[default]
     No,
-    /// As soon as it has seen that the others can do without it.
+    /// The member stops as soon as that is safe.
     Now,
 }
 
-/// What came of reading cluster.toml and key file again.
+/// The results of reloading cluster.toml and the key file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Reloads {
-    /// How often that was done in this life.
+    /// The number of reloads in this incarnation.
     pub count: u32,
-    /// The last time a file was refused.
+    /// Whether the last reload rejected a file.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub refused: bool,
-    /// What has changed, or why not: for a few seconds, and if the datagram has room.
+    /// The report of the last reload. It is included for a few seconds, if it fits in the datagram.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub said: String,
 }
 
-/// The process around a replica.
+/// The status of a replica's process.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Node {
-    /// Process id.
+    /// The process ID.
     pub pid: u32,
-    /// Life of the replica.
+    /// The replica's incarnation.
     pub incarnation: u32,
-    /// Whether it is about to end.
+    /// Whether the process is about to stop.
     pub leaving: Leaving,
-    /// It neither leads nor hears a leader, and so serves nobody.
+    /// Whether the replica is neither the leader nor in contact with one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub cut_off: bool,
     /// Backend in use: `ebpf`, `udp`, `udp-sendto` or `udp-multicast`.
     pub backend: String,
     /// Ingress hook in use; empty without eBPF.
     pub hook: String,
-    /// Why it is not eBPF, if that was asked for or would have been chosen.
+    /// Why eBPF is not in use, if it was requested or is the default.
     pub fallback: Option<String>,
     /// Why the kernel's fast path is not in use although it was opened.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bypassed: Option<String>,
-    /// Members to which only short packets get, though the host's MTU says otherwise.
+    /// The members behind a path MTU black hole.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub narrow: Vec<ReplicaId>,
-    /// Ids of the keys in use; none without authentication.
+    /// The IDs of the keys in use, or `None` without authentication.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<KeyIds>,
-    /// None where the files are not read again.
+    /// The reload results, or `None` without a configuration file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reloads: Option<Reloads>,
-    /// System calls made since the start to send, to receive, to wait and to let others have the CPU.
+    /// The number of system calls to send, receive, wait and yield.
     pub syscalls: u64,
-    /// Kernel verdicts by name, those that occurred; empty without eBPF.
+    /// The non-zero counts of kernel verdicts, by name. Empty without eBPF.
     pub verdicts: BTreeMap<String, u64>,
-    /// Some counters had no room in a datagram.
+    /// Whether counters were omitted to fit the datagram.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_short: bool,
-    /// What the endpoint counted in user space, by name, what occurred.
+    /// The endpoint's non-zero user-space counters, by name.
     pub endpoint: BTreeMap<String, u64>,
 }
 
 impl Node {
-    /// This process with an endpoint: which backend it has, and what it counted so far.
+    /// Collects the backend and the counters of an endpoint.
     pub fn of(endpoint: &Endpoint) -> electrode::Result<Self> {
         let choice = endpoint.choice();
         let stats = endpoint.stats()?;
-        let named = |pairs: &[(Verdict, u64)]| {
+        let by_name = |pairs: &[(Verdict, u64)]| {
             let occurred = pairs.iter().filter(|(_, n)| *n > 0);
             occurred.map(|(verdict, n)| (verdict.name().to_owned(), *n)).collect::<BTreeMap<_, _>>()
         };
-        let mut counted = named(&stats.refused);
-        counted.extend(
+        let mut counters = by_name(&stats.refused);
+        counters.extend(
             [
                 ("sent", stats.socket.sent),
                 ("send_failed", stats.socket.send_failed),
@@ -138,29 +138,29 @@ impl Node {
             fallback: choice.reason.clone(),
             bypassed: endpoint.bypassed().map(str::to_owned),
             syscalls: stats.syscalls(),
-            verdicts: named(&stats.kernel),
-            endpoint: counted,
+            verdicts: by_name(&stats.kernel),
+            endpoint: counters,
             ..Self::default()
         })
     }
 
-    /// Whether ingress programs judge its packets.
+    /// Returns whether an ingress program is attached.
     pub fn has_programs(&self) -> bool {
         !self.hook.is_empty() && self.hook != "none"
     }
 
-    /// Whether the counters are in the reply: a replica that answers has counted the question.
+    /// Returns whether the reply includes the counters. They are never all zero, because the status request itself is counted.
     pub fn has_counters(&self) -> bool {
         !(self.endpoint.is_empty() || self.has_programs() && self.verdicts.is_empty())
     }
 }
 
 impl NodeStatus {
-    /// The datagram that answers a status request, without some or all counters if it would be longer than
-    /// `bytes_max` with them (`elecctl status` shows them too); `None` if that is too long as well.
+    /// Encodes the status reply, omitting counters as needed to fit `bytes_max` (`elecctl status` also shows
+    /// them). Returns `None` if it still does not fit.
     pub fn into_reply(mut self, nonce: u64, bytes_max: usize) -> Option<Vec<u8>> {
         let encode = |status: &Self| {
-            let json = sparse(status);
+            let json = sparse_json(status);
             let mut datagram = Vec::with_capacity(bytes_max);
             message::encode_status_reply(nonce, &json, &mut datagram);
             (datagram.len() <= bytes_max).then_some(datagram)
@@ -168,8 +168,8 @@ impl NodeStatus {
         encode(&self)
             .or_else(|| {
                 self.node.endpoint.clear();
-                // Whoever asks by a short question asks a long one, too.
-                self.node.is_short = bytes_max > SHORT_BYTES;
+                // A client that sends a short request also sends a long one, whose reply may be complete.
+                self.node.is_short = bytes_max > MIN_MTU_PAYLOAD_BYTES;
                 encode(&self)
             })
             .or_else(|| {
@@ -183,19 +183,18 @@ impl NodeStatus {
     }
 }
 
-/// The JSON without the replica's counters that are zero: whoever reads it takes them for that, and one datagram has to hold
-/// the others when they are large.
-fn sparse(status: &NodeStatus) -> Vec<u8> {
+/// Encodes the status without the replica's zero counters, which readers default, so that large counters still fit one datagram.
+fn sparse_json(status: &NodeStatus) -> Vec<u8> {
     let mut json = serde_json::to_value(status).expect("numbers and strings");
     if let Some(counters) = json.get_mut("counters").and_then(serde_json::Value::as_object_mut) {
         counters.retain(|_, count| count.as_u64() != Some(0));
     }
-    serde_json::to_vec(&json).expect("it was JSON a moment ago")
+    serde_json::to_vec(&json).expect("a JSON value serialises")
 }
 
-/// Datagrams by kind, under the names that a status gives them.
-fn traffic(names: [&'static str; 5], of: Traffic) -> impl Iterator<Item = (&'static str, u64)> {
-    names.into_iter().zip([of.prepares, of.acks, of.commits, of.messages, of.outside])
+/// Pairs the datagram counts with their names in the status.
+fn traffic(names: [&'static str; 5], counts: Traffic) -> impl Iterator<Item = (&'static str, u64)> {
+    names.into_iter().zip([counts.prepares, counts.acks, counts.commits, counts.messages, counts.outside])
 }
 
 #[cfg(test)]
@@ -205,7 +204,7 @@ mod tests {
     use crate::test_store::Store;
     use crate::wire::message::Packet;
 
-    /// Whoever asks in a stranger's name has the stranger sent no more than it sends itself.
+    /// This prevents amplification attacks.
     #[test]
     fn no_reply_is_longer_than_its_request() {
         let replica = Replica::<Store>::new(0, ReplicaConfig::new(ReplicaId(0), 3, 1, 7)).unwrap().status();
@@ -223,16 +222,13 @@ mod tests {
             let Ok(Packet::StatusReply { nonce: 9, json }) = Packet::parse(&reply) else {
                 panic!("{reply:?}")
             };
-            let told: NodeStatus = serde_json::from_slice(json).unwrap();
-            assert_eq!(&told, if bytes_max == whole.len() { &status } else { &short });
+            let decoded: NodeStatus = serde_json::from_slice(json).unwrap();
+            assert_eq!(&decoded, if bytes_max == whole.len() { &status } else { &short });
         }
-        assert!(
-            short.into_reply(9, 100).is_none(),
-            "too long for a request that is hardly more than its head"
-        );
+        assert!(short.into_reply(9, 100).is_none(), "a minimal request gets no reply");
     }
 
-    /// After years of load, with everything that a leader counts day by day.
+    /// Models a leader after years under load.
     #[test]
     fn a_reply_has_room_for_large_counters() {
         let mut replica =
@@ -248,14 +244,14 @@ mod tests {
         }
         (replica.counters.ops_applied, replica.counters.repairs, replica.counters.resends) =
             (large, large, large);
-        let counted = |names: &[&str]| names.iter().map(|name| ((*name).to_owned(), large)).collect();
+        let counters = |names: &[&str]| names.iter().map(|name| ((*name).to_owned(), large)).collect();
         let node = Node {
             pid: u32::MAX,
             incarnation: u32::MAX,
             backend: "ebpf".into(),
             hook: "xdp-generic".into(),
             syscalls: large,
-            verdicts: counted(&[
+            verdicts: counters(&[
                 "carrier",
                 "clone_sent",
                 "drop_quorum_quiet",
@@ -267,7 +263,7 @@ mod tests {
                 "pass_quorum",
                 "rang",
             ]),
-            endpoint: counted(&[
+            endpoint: counters(&[
                 "carried",
                 "carriers",
                 "heard_message",
@@ -286,12 +282,12 @@ mod tests {
         let Ok(Packet::StatusReply { json, .. }) = Packet::parse(&reply) else { panic!("{reply:?}") };
         assert_eq!(serde_json::from_slice::<NodeStatus>(json).unwrap(), status, "with all counters");
 
-        // With more than that it says that it has no room for all.
+        // With more counters, the reply is marked as truncated.
         let mut more = status.clone();
         more.node.endpoint.extend((0..50).map(|n| (format!("counted_{n}"), n)));
         let reply = more.into_reply(9, 1372).expect("it fits without them");
         let Ok(Packet::StatusReply { json, .. }) = Packet::parse(&reply) else { panic!("{reply:?}") };
-        let told = serde_json::from_slice::<NodeStatus>(json).unwrap().node;
-        assert!(told.is_short && !told.has_counters() && told.verdicts == status.node.verdicts);
+        let decoded = serde_json::from_slice::<NodeStatus>(json).unwrap().node;
+        assert!(decoded.is_short && !decoded.has_counters() && decoded.verdicts == status.node.verdicts);
     }
 }

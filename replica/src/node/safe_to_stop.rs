@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use electrode::types::OpNumber;
 
 use self::progress::ProgressCheck;
-use super::status_client::{ANSWER_TIMEOUT, StatusClient, leader, voters};
+use super::status_client::{RESPONSE_TIMEOUT, StatusClient, leader, voters};
 use crate::client::session::random_id;
 use crate::core::status::{RoleName, Status};
 use crate::node::process::{Leaving, NodeStatus};
 use crate::wire::progress::ProgressReport;
 
 /// The pause between two rounds.
-const PAUSE: Duration = Duration::from_millis(50);
+const ROUND_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Why the group cannot spare a member now. The numbers are member IDs.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -71,14 +71,14 @@ impl StopCheck {
     /// Checks whether `leaving`, or else any one replica, may stop. That takes at least two rounds.
     pub fn round(&mut self, client: &StatusClient, leaving: Option<usize>) -> io::Result<Round> {
         let (query, mut reports) = (self.progress.query(), BTreeMap::new());
-        let founders = client.group.voters();
+        let initial_voters = client.group.voters();
         // Removed members stay listed, and may never respond again.
         let sufficient = |statuses: &[Option<NodeStatus>]| {
-            let mut needed = voters(statuses, founders).into_iter().chain(leaving);
+            let mut needed = voters(statuses, initial_voters).into_iter().chain(leaving);
             leader(statuses).is_some() && needed.all(|id| statuses.get(id).is_some_and(Option::is_some))
         };
         let statuses =
-            client.statuses_with(ANSWER_TIMEOUT, query.mark(random_id()), sufficient, |status, json| {
+            client.statuses_with(RESPONSE_TIMEOUT, query.mark(random_id()), sufficient, |status, json| {
                 reports.insert(status.replica.id, ProgressReport::parse(json));
             })?;
         let stalled = match leader(&statuses).and_then(|leader| Some((leader, reports.remove(&leader.id)??)))
@@ -87,21 +87,21 @@ impl StopCheck {
             // No replica leads, or the leader runs a release that reports no progress.
             None => Some(Vec::new()),
         };
-        // Nobody needs who has no vote.
-        let voters = voters(&statuses, founders);
-        let obstacle = match leaving {
+        // A learner may always stop.
+        let voters = voters(&statuses, initial_voters);
+        let reason = match leaving {
             Some(leaving) if !voters.contains(&leaving) => None,
-            _ => obstacle(&statuses, &voters, self.committed, stalled.as_deref(), leaving),
+            _ => unsafe_reason(&statuses, &voters, self.committed, stalled.as_deref(), leaving),
         };
         self.stalled = stalled.unwrap_or_default();
         let is_joining =
-            |id: &usize| statuses.get(*id).and_then(Option::as_ref).is_some_and(|status| !serves(status));
+            |id: &usize| statuses.get(*id).and_then(Option::as_ref).is_some_and(|status| !is_serving(status));
         if voters.iter().filter(|id| Some(**id) != leaving).any(is_joining) {
-            // It gets the current target by state transfer, which it does not acknowledge.
+            // A joining voter gets the current target by state transfer, which it does not acknowledge.
             self.progress.reset();
         }
         self.committed = statuses.iter().flatten().map(|status| status.replica.commit).max();
-        Ok((statuses, obstacle))
+        Ok((statuses, reason))
     }
 
     /// Voters that made no progress, as of the last round.
@@ -123,12 +123,12 @@ impl StopCheck {
             if round.1.is_none() || !std::mem::take(&mut is_first) && started.elapsed() >= timeout {
                 return Ok(round);
             }
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(ROUND_INTERVAL);
         }
     }
 }
 
-fn serves(status: &NodeStatus) -> bool {
+fn is_serving(status: &NodeStatus) -> bool {
     matches!(status.replica.role, RoleName::Leader | RoleName::Follower) && !status.node.cut_off
 }
 
@@ -139,41 +139,44 @@ pub fn has_quorum_without(
     stalled: &[usize],
     leaving: usize,
 ) -> bool {
-    let stay = voters.iter().filter(|id| **id != leaving && !stalled.contains(id));
-    stay.filter(|id| statuses.get(**id).and_then(Option::as_ref).is_some_and(serves)).count()
+    let remaining = voters.iter().filter(|id| **id != leaving && !stalled.contains(id));
+    remaining.filter(|id| statuses.get(**id).and_then(Option::as_ref).is_some_and(is_serving)).count()
         > voters.len() / 2
 }
 
-/// Those that stay must be enough to go on, and to give back what a replica without a log on disk forgets. One that is on
-/// its way back is waited for; one that is silent may never return. A `stalled` voter counts like a silent one;
-/// `None` means that progress is not known yet.
-fn obstacle(
+/// Returns why a stop is unsafe, if it is. The remaining voters must form a quorum, which also lets a replica
+/// without a durable log recover. The check waits for a rejoining voter, but not for an unreachable one,
+/// which may never return.
+///
+/// A `stalled` voter counts as unreachable. `None` there means that progress is not known yet.
+fn unsafe_reason(
     statuses: &[Option<NodeStatus>],
     voters: &[usize],
     committed: Option<OpNumber>,
     stalled: Option<&[usize]>,
     leaving: Option<usize>,
 ) -> Option<NotSafe> {
-    let answers = || voters.iter().filter_map(|id| Some(&statuses.get(*id)?.as_ref()?.replica));
-    let cut_off = |id: usize| statuses[id].as_ref().is_some_and(|status| status.node.cut_off);
-    if answers().any(|replica| Some(replica.id.index()) == leaving && replica.last_op == OpNumber(0)) {
-        // It has nothing that others could miss.
+    let responding = || voters.iter().filter_map(|id| Some(&statuses.get(*id)?.as_ref()?.replica));
+    let partitioned = |id: usize| statuses[id].as_ref().is_some_and(|status| status.node.cut_off);
+    if responding().any(|replica| Some(replica.id.index()) == leaving && replica.last_op == OpNumber(0)) {
+        // The stopping member's log is empty, so nothing can be lost.
         return None;
     }
     let Some(leader) = leader(statuses) else {
         return Some(NotSafe::NoLeader);
     };
-    let goes = |id: usize| {
+    let is_stopping = |id: usize| {
         statuses.get(id).and_then(Option::as_ref).is_some_and(|status| status.node.leaving == Leaving::Now)
     };
-    let stay =
-        || answers().filter(|replica| Some(replica.id.index()) != leaving && !goes(replica.id.index()));
-    for replica in stay() {
+    let remaining = || {
+        responding().filter(|replica| Some(replica.id.index()) != leaving && !is_stopping(replica.id.index()))
+    };
+    for replica in remaining() {
         let (id, view, last_op) = (replica.id, replica.view, replica.last_op);
         if !matches!(replica.role, RoleName::Leader | RoleName::Follower) || view != leader.view {
             return Some(NotSafe::NotReady(id.0, replica.role, view.0));
         }
-        if replica.role == RoleName::Follower && cut_off(id.index()) {
+        if replica.role == RoleName::Follower && partitioned(id.index()) {
             return Some(NotSafe::Partitioned(id.0));
         }
         if committed.is_some_and(|committed| last_op < committed) {
@@ -181,19 +184,19 @@ fn obstacle(
         }
     }
     let members = voters.len();
-    let left = stay().count() - usize::from(leaving.is_none());
-    // Of two, one alone cannot go on, but it keeps everything.
+    let left = remaining().count() - usize::from(leaving.is_none());
+    // One of two voters cannot commit alone, but it holds all the data.
     let needed = (members / 2 + 1).min(members - 1).max(1);
     if left < needed {
-        if let Some(id) = voters.iter().find(|id| Some(**id) != leaving && goes(**id)) {
+        if let Some(id) = voters.iter().find(|id| Some(**id) != leaving && is_stopping(**id)) {
             return Some(NotSafe::Stopping(*id as u8));
         }
-        let silent = voters.iter().find(|id| statuses.get(**id).is_none_or(Option::is_none));
-        return Some(silent.map_or(NotSafe::OnlyVoter, |id| NotSafe::Unreachable(*id as u8)));
+        let unreachable = voters.iter().find(|id| statuses.get(**id).is_none_or(Option::is_none));
+        return Some(unreachable.map_or(NotSafe::OnlyVoter, |id| NotSafe::Unreachable(*id as u8)));
     }
     let is_stalled = |replica: &&Status| stalled.is_some_and(|stalled| stalled.contains(&replica.id.index()));
-    if let Some(Status { id, .. }) = stay().find(is_stalled)
-        && left < needed + stay().filter(is_stalled).count()
+    if let Some(Status { id, .. }) = remaining().find(is_stalled)
+        && left < needed + remaining().filter(is_stalled).count()
     {
         return Some(NotSafe::Stalled(id.0));
     }
@@ -205,25 +208,25 @@ mod tests {
     use super::*;
     use electrode::types::{ReplicaId, View};
 
-    fn everybody(statuses: &[Option<NodeStatus>]) -> Vec<usize> {
+    fn all_ids(statuses: &[Option<NodeStatus>]) -> Vec<usize> {
         (0..statuses.len()).collect()
     }
 
-    fn obstacle(
+    fn unsafe_reason(
         statuses: &[Option<NodeStatus>],
         committed: Option<OpNumber>,
         leaving: Option<usize>,
     ) -> Option<String> {
-        super::obstacle(statuses, &everybody(statuses), committed, Some(&[]), leaving)
+        super::unsafe_reason(statuses, &all_ids(statuses), committed, Some(&[]), leaving)
             .map(|reason| reason.to_string())
     }
 
     fn has_quorum_without(statuses: &[Option<NodeStatus>], leaving: usize) -> bool {
-        super::has_quorum_without(statuses, &everybody(statuses), &[], leaving)
+        super::has_quorum_without(statuses, &all_ids(statuses), &[], leaving)
     }
 
     fn group(roles: &[RoleName]) -> Vec<Option<NodeStatus>> {
-        let one = |(id, role): (usize, &RoleName)| {
+        let status = |(id, role): (usize, &RoleName)| {
             let json = serde_json::json!({
                 "id": id, "view": 4, "last_normal_view": 4, "role": role, "leader": 1, "last_op": 90, "commit": 90,
                 "applied": 90, "digest": "00000000000000000000000000000000", "log_first_op": 1, "log_bytes": 0, "keys": 0,
@@ -231,91 +234,92 @@ mod tests {
             });
             Some(serde_json::from_value(json).unwrap())
         };
-        roles.iter().enumerate().map(one).collect()
+        roles.iter().enumerate().map(status).collect()
     }
 
     #[test]
-    fn a_group_that_is_gone_is_not_waited_for() {
-        // It hears, and says nothing.
-        let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let config = crate::node::config::ClusterConfig::new(7, vec![nobody.local_addr().unwrap()]);
+    fn unreachable_group_reports_no_leader() {
+        // A socket that never responds.
+        let unresponsive = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let config = crate::node::config::ClusterConfig::new(7, vec![unresponsive.local_addr().unwrap()]);
         let client = StatusClient::open(crate::client::session::Group::new(&config)).unwrap();
-        let (statuses, obstacle) = StopCheck::default().wait(&client, None, Duration::ZERO).unwrap();
-        assert_eq!((statuses, obstacle), (vec![None], Some(NotSafe::NoLeader)));
+        let (statuses, reason) = StopCheck::default().wait(&client, None, Duration::ZERO).unwrap();
+        assert_eq!((statuses, reason), (vec![None], Some(NotSafe::NoLeader)));
     }
 
-    /// The obstacles for any one of them, and for the first one.
-    fn whys(statuses: &[Option<NodeStatus>]) -> [String; 2] {
-        [None, Some(0)].map(|leaving| obstacle(statuses, Some(OpNumber(90)), leaving).unwrap_or_default())
+    /// Returns the reasons against stopping any replica, and against stopping replica 0.
+    fn reasons(statuses: &[Option<NodeStatus>]) -> [String; 2] {
+        [None, Some(0)]
+            .map(|leaving| unsafe_reason(statuses, Some(OpNumber(90)), leaving).unwrap_or_default())
     }
 
     #[test]
-    fn one_may_go_only_when_those_that_stay_have_everything() {
+    fn stop_requires_remaining_voters_to_be_current() {
         use RoleName::{Follower, Forming, Leader, Recovering, ViewChange};
-        let well = group(&[Follower, Leader, Follower]);
-        assert_eq!(whys(&well), [""; 2]);
-        assert!(obstacle(&well, None, None).is_some(), "what was committed meanwhile is not known yet");
+        let healthy = group(&[Follower, Leader, Follower]);
+        assert_eq!(reasons(&healthy), [""; 2]);
+        assert!(unsafe_reason(&healthy, None, None).is_some(), "the commit number is not known yet");
         for role in [Forming, ViewChange, Recovering] {
-            whys(&group(&[Follower, Leader, role]))
+            reasons(&group(&[Follower, Leader, role]))
                 .iter()
-                .for_each(|why| assert!(why.contains("replica 2 is not ready")));
-            let [any, first] = whys(&group(&[role, Leader, Follower]));
+                .for_each(|reason| assert!(reason.contains("replica 2 is not ready")));
+            let [any, first] = reasons(&group(&[role, Leader, Follower]));
             assert!(any.contains("replica 0 is not ready"));
-            assert_eq!(first, "", "itself it does not need");
+            assert_eq!(first, "", "the stopping replica need not be ready");
         }
-        assert_eq!(whys(&group(&[Follower, Follower, Follower])), ["there is no leader"; 2]);
+        assert_eq!(reasons(&group(&[Follower, Follower, Follower])), ["there is no leader"; 2]);
         let with = |change: fn(&mut Option<NodeStatus>)| {
-            let mut statuses = well.clone();
+            let mut statuses = healthy.clone();
             change(&mut statuses[2]);
-            whys(&statuses)
+            reasons(&statuses)
         };
         assert_eq!(with(|status| *status = None), ["replica 2 does not respond"; 2]);
         let old = with(|status| status.as_mut().unwrap().replica.view = View(3));
         assert!(old[1].contains("in view 3"), "{old:?}");
         let leaves = with(|status| status.as_mut().unwrap().node.leaving = Leaving::Now);
         assert_eq!(leaves, ["replica 2 is shutting down"; 2]);
-        let cut_off = with(|status| status.as_mut().unwrap().node.cut_off = true);
-        assert_eq!(cut_off, ["replica 2 has no contact with a leader"; 2]);
+        let partitioned = with(|status| status.as_mut().unwrap().node.cut_off = true);
+        assert_eq!(partitioned, ["replica 2 has no contact with a leader"; 2]);
         let behind = with(|status| status.as_mut().unwrap().replica.last_op = OpNumber(89));
         assert!(behind[1].contains("has not caught up"), "{behind:?}");
     }
 
     #[test]
-    fn a_large_group_can_spare_one_more_and_a_small_one_nobody() {
+    fn tolerance_depends_on_group_size() {
         use RoleName::{Follower, Leader};
         let mut five = group(&[Follower, Leader, Follower, Follower, Follower]);
         five[4] = None;
-        assert_eq!(whys(&five), [""; 2]);
+        assert_eq!(reasons(&five), [""; 2]);
         five[3] = None;
-        assert_eq!(whys(&five), ["replica 3 does not respond"; 2]);
+        assert_eq!(reasons(&five), ["replica 3 does not respond"; 2]);
         assert!(has_quorum_without(&five, 4) && !has_quorum_without(&five, 0));
-        assert_eq!(whys(&group(&[Follower, Leader])), [""; 2], "the other one keeps everything");
-        assert!(!has_quorum_without(&group(&[Follower, Leader]), 0), "but it cannot go on");
-        assert_eq!(whys(&group(&[Leader])), ["there is no other voter"; 2]);
+        assert_eq!(reasons(&group(&[Follower, Leader])), [""; 2], "the other one keeps everything");
+        assert!(!has_quorum_without(&group(&[Follower, Leader]), 0), "one of two is no quorum");
+        assert_eq!(reasons(&group(&[Leader])), ["there is no other voter"; 2]);
     }
 
     #[test]
-    fn a_stalled_voter_counts_like_a_silent_one() {
+    fn stalled_voter_counts_as_unreachable() {
         use RoleName::{Follower, Leader};
         let five = group(&[Follower, Leader, Follower, Follower, Follower]);
-        let why = |stalled, leaving| {
-            super::obstacle(&five, &everybody(&five), Some(OpNumber(90)), stalled, leaving)
+        let reason = |stalled, leaving| {
+            super::unsafe_reason(&five, &all_ids(&five), Some(OpNumber(90)), stalled, leaving)
         };
         for leaving in [None, Some(0)] {
-            assert!(why(None, leaving).is_some(), "progress is not known yet");
-            assert_eq!(why(Some(&[3]), leaving), None);
+            assert!(reason(None, leaving).is_some(), "progress is not known yet");
+            assert_eq!(reason(Some(&[3]), leaving), None);
             assert!(
-                why(Some(&[3, 4]), leaving)
+                reason(Some(&[3, 4]), leaving)
                     .unwrap()
                     .to_string()
                     .starts_with("replica 3 does not acknowledge")
             );
         }
-        assert_eq!(why(Some(&[3, 4]), Some(4)), None);
+        assert_eq!(reason(Some(&[3, 4]), Some(4)), None);
     }
 
     #[test]
-    fn who_votes_is_what_the_latest_leader_says() {
+    fn voters_come_from_latest_leader() {
         use RoleName::{Follower, Leader};
         let mut four = group(&[Leader, Leader, Follower, Follower]);
         assert_eq!(voters(&four, 3), [0, 1, 2]);
@@ -323,12 +327,12 @@ mod tests {
         (leader.view, leader.voters) = (View(5), Some(vec![ReplicaId(1), ReplicaId(3)]));
         assert_eq!(voters(&four, 3), [1, 3]);
         four[3] = None;
-        let why = super::obstacle(&four, &[1, 3], Some(OpNumber(90)), Some(&[]), Some(1));
-        assert_eq!(why, Some(NotSafe::Unreachable(3)));
+        let reason = super::unsafe_reason(&four, &[1, 3], Some(OpNumber(90)), Some(&[]), Some(1));
+        assert_eq!(reason, Some(NotSafe::Unreachable(3)));
         assert!(!super::has_quorum_without(&four, &[1, 3], &[], 1));
-        // Whoever asks may have an older file.
-        let why = super::obstacle(&four[..3], &[1, 3], Some(OpNumber(90)), Some(&[]), Some(1));
-        assert_eq!(why, Some(NotSafe::Unreachable(3)));
+        // The caller's cluster.toml may lack a voter.
+        let reason = super::unsafe_reason(&four[..3], &[1, 3], Some(OpNumber(90)), Some(&[]), Some(1));
+        assert_eq!(reason, Some(NotSafe::Unreachable(3)));
         assert!(!super::has_quorum_without(&four[..3], &[1, 3], &[], 1));
     }
 }

@@ -1,4 +1,5 @@
-//! A member reads its cluster.toml again, without a pause: new members, addresses of others, timeouts, batching, memory, log level.
+//! Reloads cluster.toml while a member runs: new members, peers' addresses, timeouts, batching, the state
+//! limit and the log level.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -9,31 +10,31 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use electrode::types::ReplicaId;
 
-use super::names::Names;
+use super::names::NameCache;
 use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
 use crate::config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts, timeout_fields};
 
-/// Has the member look for the others there, and says who has moved.
-type Locate<'a> = dyn FnMut(Vec<SocketAddr>) -> electrode::Result<Vec<String>> + 'a;
+/// Applies the members' addresses, and describes the changes.
+type SetAddresses<'a> = dyn FnMut(Vec<SocketAddr>) -> electrode::Result<Vec<String>> + 'a;
 
 /// See [`Builder::on_reload`](crate::Builder::on_reload).
 pub(super) type ReloadHook = dyn FnMut(&Group) -> Option<String> + Send;
 
-/// Where a member's settings come from, and those that it has.
+/// A member's configuration file, and the settings in effect.
 #[derive(Debug)]
 pub struct SettingsSource {
     /// Without a file, only host names are tracked.
     pub(super) path: Option<PathBuf>,
-    asked: Arc<AtomicBool>,
+    requested: Arc<AtomicBool>,
     pub(super) current: Group,
-    /// Of the file, whatever the command line said.
+    /// The durability in the file, which the command line may have overridden.
     durability: Option<Durability>,
     listen_addresses: BTreeMap<u8, SocketAddr>,
     set_log_level: fn(LogLevel),
-    names: Names,
-    /// The file names a host that is being looked up.
-    waits: bool,
+    names: NameCache,
+    /// Whether a reload is waiting for a host name to resolve.
+    awaits_dns: bool,
 }
 
 /// Why [`Admin::reload`](crate::Admin::reload) failed.
@@ -81,29 +82,39 @@ pub enum ReloadError {
 }
 
 impl SettingsSource {
-    /// The file at `path`, read again whenever `asked` is set; `current` is what it said so far, with what was changed since.
-    pub fn new(path: PathBuf, asked: Arc<AtomicBool>, current: Group) -> Self {
-        Self { asked, ..Self::of(Some(path), current) }
+    /// Creates a source that reloads `path` whenever `requested` is set. `current` holds the settings in
+    /// effect, including overrides.
+    pub fn new(path: PathBuf, requested: Arc<AtomicBool>, current: Group) -> Self {
+        Self { requested, ..Self::with_path(Some(path), current) }
     }
 
-    pub(super) fn of(path: Option<PathBuf>, current: Group) -> Self {
-        let names = Names::new(&current);
+    pub(super) fn with_path(path: Option<PathBuf>, current: Group) -> Self {
+        let names = NameCache::new(&current);
         let file =
             path.as_ref().and_then(|path| Group::load_with(path, &mut |host| names.look_up(host)).ok());
         let listen_addresses = file.as_ref().unwrap_or(&current).listen_addresses.clone();
-        let (asked, durability) = (Arc::default(), file.map(|file| file.durability));
-        Self { path, asked, current, durability, listen_addresses, set_log_level: drop, names, waits: false }
+        let (requested, durability) = (Arc::default(), file.map(|file| file.durability));
+        Self {
+            path,
+            requested,
+            current,
+            durability,
+            listen_addresses,
+            set_log_level: drop,
+            names,
+            awaits_dns: false,
+        }
     }
 
-    /// The same, read again on SIGHUP, which no longer ends the process.
+    /// Creates a source that reloads `path` on SIGHUP, which then no longer terminates the process.
     #[cfg(feature = "hangup")]
     pub fn on_hangup(path: PathBuf, current: Group) -> std::io::Result<Self> {
-        let asked = Arc::new(AtomicBool::new(false));
-        signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::clone(&asked))?;
-        Ok(Self::new(path, asked, current))
+        let requested = Arc::new(AtomicBool::new(false));
+        signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::clone(&requested))?;
+        Ok(Self::new(path, requested, current))
     }
 
-    /// Has `set` called with the file's log level, now and whenever that changes.
+    /// Calls `set` with the file's log level, now and whenever it changes.
     #[must_use]
     pub fn with_log(self, set: fn(LogLevel)) -> Self {
         set(self.current.log_level);
@@ -111,55 +122,54 @@ impl SettingsSource {
     }
 
     pub(super) fn request(&self) {
-        self.asked.store(true, Ordering::Relaxed);
+        self.requested.store(true, Ordering::Relaxed);
     }
 
-    /// Has the hosts followed that the file names.
-    pub(super) fn begin(&self) -> std::io::Result<()> {
+    /// Starts to track the host names.
+    pub(super) fn start_resolver(&self) -> std::io::Result<()> {
         let is_static = self.path.is_none() && self.current.host_names.addresses.is_empty();
-        if is_static { Ok(()) } else { self.names.follow() }
+        if is_static { Ok(()) } else { self.names.start_resolver() }
     }
 
-    /// Whether the file is to be read.
-    pub(super) fn is_asked(&self) -> bool {
-        self.asked.swap(false, Ordering::Relaxed) || (self.waits && self.names.take_news())
+    /// Returns whether a reload is due, and clears the request.
+    pub(super) fn take_request(&self) -> bool {
+        self.requested.swap(false, Ordering::Relaxed) || (self.awaits_dns && self.names.take_changed())
     }
 
-    /// Follows hosts to other addresses. What has changed; nothing does as a rule.
-    pub(super) fn follow_hosts(
+    /// Applies changed DNS results, and describes the changes.
+    pub(super) fn apply_dns_changes(
         &mut self,
         me: ReplicaId,
-        locate: &mut Locate<'_>,
+        set_addresses: &mut SetAddresses<'_>,
     ) -> Result<Vec<String>, ReloadError> {
-        if self.waits || !self.names.take_news() {
+        if self.awaits_dns || !self.names.take_changed() {
             return Ok(Vec::new());
         }
         let Ok(mut replicas) =
-            self.current.locate(&mut |host| self.names.look_up_for(&self.current, me.index(), host))
+            self.current.resolve_all(&mut |host| self.names.look_up_for(&self.current, me.index(), host))
         else {
             return Ok(Vec::new());
         };
         let own = self.current.replicas[me.index()];
         let found = std::mem::replace(&mut replicas[me.index()], own);
-        let moved = locate(replicas.clone())?;
+        let moved = set_addresses(replicas.clone())?;
         self.current.replicas = replicas;
         if found == own { Ok(moved) } else { Err(ReloadError::OwnAddressChanged(found.ip())) }
     }
 
-    /// Reads the file and has the endpoint follow it. All of it is taken over, or nothing; says what has changed. `None`: it will be
-    /// read again, when its hosts are known.
-    pub(super) fn renew(
+    /// Reloads the file atomically, and describes the changes. Returns `None` if the reload must wait for a host name to resolve.
+    pub(super) fn reload(
         &mut self,
         me: ReplicaId,
-        locate: &mut Locate<'_>,
+        set_addresses: &mut SetAddresses<'_>,
     ) -> Result<Option<Vec<String>>, ReloadError> {
-        self.waits = false;
+        self.awaits_dns = false;
         let path = self.path.as_ref().ok_or(ReloadError::NoConfigFile)?;
         let mut new =
             match Group::load_with(path, &mut |host| self.names.look_up_for(&self.current, me.index(), host))
             {
                 Err(ConfigError::UnknownHost { source, .. }) if source.kind() == ErrorKind::WouldBlock => {
-                    self.waits = true;
+                    self.awaits_dns = true;
                     return Ok(None);
                 }
                 read => read?,
@@ -175,21 +185,21 @@ impl SettingsSource {
         if new.listen_address(me.0) != self.listen_addresses.get(&me.0).copied() {
             return Err(ReloadError::NeedsRestart("listen_address"));
         }
-        let mut changes = locate(new.replicas.clone())?;
-        changes.extend(other_timeouts(&self.current.timeouts, &new.timeouts));
+        let mut changes = set_addresses(new.replicas.clone())?;
+        changes.extend(changed_timeouts(&self.current.timeouts, &new.timeouts));
         if new.batching != self.current.batching {
             let batching = if new.batching == Batching::One { "one" } else { "auto" };
             changes.push(format!("batching = \"{batching}\""));
         }
         if new.log_level != self.current.log_level {
             (self.set_log_level)(new.log_level);
-            changes.push(new.log_level.line());
+            changes.push(new.log_level.to_toml_line());
         }
         match new.state_bytes_max {
             Some(bytes) if self.current.state_bytes_max != Some(bytes) => {
                 changes.push(format!("state_bytes_max = {bytes}"));
             }
-            // There is always a bound, and the one by default is found at the start.
+            // The default limit is only computed at startup.
             None => {
                 if self.current.state_bytes_max.is_some() {
                     changes.push("state_bytes_max is unchanged until the next restart".into());
@@ -219,7 +229,7 @@ fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), 
     if timeout_ms < 2 * heartbeat_ms {
         return Err(ReloadError::IncompatibleTimeouts { heartbeat_ms, timeout_ms });
     }
-    let at_start = [
+    let needs_restart = [
         ("the replica list by removing an entry", old.observers > new.observers),
         ("this replica's own address", old.replicas.get(me.index()) != new.replicas.get(me.index())),
         ("key_file", old.key_file != new.key_file),
@@ -233,21 +243,21 @@ fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), 
         ("follower_reads", old.follower_reads != new.follower_reads),
         ("leader_threads", old.leader_threads != new.leader_threads),
     ];
-    // Those who joined later are known by their index alone.
+    // Members that joined later are identified only by their index.
     for member in 0..old.voters() {
         let (first, to) = (old.identity(member), new.replicas[member]);
         if new.identity(member) != first {
             return Err(ReloadError::MissingFirstAddress { member, to, first });
         }
     }
-    match at_start.into_iter().find(|(_, differs)| *differs) {
+    match needs_restart.into_iter().find(|(_, differs)| *differs) {
         Some((what, _)) => Err(ReloadError::NeedsRestart(what)),
         None => Ok(()),
     }
 }
 
-/// Those that differ, as the file has them.
-fn other_timeouts(old: &Timeouts, new: &Timeouts) -> Vec<String> {
+/// Returns the changed timeouts as lines of cluster.toml.
+fn changed_timeouts(old: &Timeouts, new: &Timeouts) -> Vec<String> {
     let describe = |(name, value)| match name {
         "client_retry_ms" | "request_timeout_ms" => {
             format!("{name} = {value} (applies to clients and this process at their next start)")
@@ -265,29 +275,30 @@ mod tests {
     const FILE: &str = "group = 7\n[timeouts]\nresend_timeout_ms = 30\n[[replicas]]\nindex = 0\naddress = \"10.0.0.1:7100\"\n\
                         [[replicas]]\nindex = 1\naddress = \"10.0.0.2:7100\"\n";
 
-    fn refusal(change: impl Fn(String) -> String) -> Option<String> {
+    fn reload_error(change: impl Fn(String) -> String) -> Option<String> {
         let [old, new] =
             [FILE.to_owned(), change(FILE.to_owned())].map(|text| ClusterConfig::parse(&text).unwrap());
-        check(&old, &new, ReplicaId(0)).err().map(|refused| refused.to_string())
+        check(&old, &new, ReplicaId(0)).err().map(|error| error.to_string())
     }
 
     #[test]
-    fn what_cannot_change_is_named() {
-        assert_eq!(refusal(|file| file.replace("= 30", "= 40")), None);
-        let refused = refusal(|file| file.replace("group = 7", "group = 8")).unwrap();
-        assert_eq!(refused, "group cannot change while a group runs");
+    fn unsupported_changes_are_reported() {
+        assert_eq!(reload_error(|file| file.replace("= 30", "= 40")), None);
+        let error = reload_error(|file| file.replace("group = 7", "group = 8")).unwrap();
+        assert_eq!(error, "group cannot change while a group runs");
         let moved = |file: String| file.replace("10.0.0.2:7100\"", "10.0.0.3:7100\"");
-        let refused = refusal(moved).unwrap();
-        assert!(refused.contains("add `first_address = \"10.0.0.2:7100\"`"), "{refused}");
-        assert_eq!(refusal(|file| moved(file) + "first_address = \"10.0.0.2:7100\"\n"), None);
+        let error = reload_error(moved).unwrap();
+        assert!(error.contains("add `first_address = \"10.0.0.2:7100\"`"), "{error}");
+        assert_eq!(reload_error(|file| moved(file) + "first_address = \"10.0.0.2:7100\"\n"), None);
         let own = "address = \"10.0.0.9:7100\"\nfirst_address = \"10.0.0.1:7100\"";
-        let refused = refusal(|file| file.replace("address = \"10.0.0.1:7100\"", own)).unwrap();
-        assert_eq!(refused, "changing this replica's own address requires a restart of this replica");
+        let error = reload_error(|file| file.replace("address = \"10.0.0.1:7100\"", own)).unwrap();
+        assert_eq!(error, "changing this replica's own address requires a restart of this replica");
     }
 
     #[test]
-    fn timeouts_change_so_that_old_and_new_ones_go_together() {
-        let with = |lines: &str| refusal(|file| file.replace("[timeouts]", &format!("[timeouts]\n{lines}")));
+    fn old_and_new_timeouts_must_be_compatible() {
+        let with =
+            |lines: &str| reload_error(|file| file.replace("[timeouts]", &format!("[timeouts]\n{lines}")));
         assert_eq!(with("leader_timeout_ms = 5000"), None);
         for lines in [
             "leader_timeout_ms = 5000\nheartbeat_interval_ms = 2000",
@@ -298,22 +309,22 @@ mod tests {
     }
 
     #[test]
-    fn a_newcomer_may_come_and_have_its_address_corrected() {
+    fn learner_can_be_added_and_moved() {
         let with = |host| {
             format!("{FILE}[[replicas]]\nindex = 2\naddress = \"10.0.0.{host}:7100\"\nvotes = false\n")
         };
         let [without, wrong, right] =
             [FILE.to_owned(), with(33), with(3)].map(|text| ClusterConfig::parse(&text).unwrap());
-        let taken = [(&without, &wrong), (&wrong, &right), (&right, &without)]
+        let accepted = [(&without, &wrong), (&wrong, &right), (&right, &without)]
             .map(|(old, new)| check(old, new, ReplicaId(0)).is_ok());
-        assert_eq!(taken, [true, true, false]);
+        assert_eq!(accepted, [true, true, false]);
     }
 
     #[test]
-    fn what_has_changed_is_said_as_the_file_says_it() {
+    fn changed_timeouts_are_listed() {
         let old = Timeouts::default();
         let new = Timeouts { leader_timeout_ms: 500, busy_poll_us: 0, ..old };
-        assert_eq!(other_timeouts(&old, &new), ["busy_poll_us = 0", "leader_timeout_ms = 500"]);
-        assert!(other_timeouts(&old, &old).is_empty());
+        assert_eq!(changed_timeouts(&old, &new), ["busy_poll_us = 0", "leader_timeout_ms = 500"]);
+        assert!(changed_timeouts(&old, &old).is_empty());
     }
 }

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use super::driver::Driver;
 use crate::core::MachineCall;
-use crate::core::snapshot::InParts;
-use crate::machine::{Image, StateMachine, message_of};
+use crate::core::snapshot::ChunkWriter;
+use crate::machine::{Image, StateMachine, panic_message};
 use crate::machine_id;
 use crate::platform::lower_thread_priority;
 
@@ -75,7 +75,7 @@ impl SnapshotProbe {
                 driver.add_task(
                     Box::new(move |state| {
                         if machine_id::is_app(&state.machine.machine_id()) {
-                            let _ = sender.send((Image::of(state.machine), state.applied));
+                            let _ = sender.send((Image::take(state.machine), state.applied));
                         }
                         Poll::Ready(())
                     }),
@@ -96,7 +96,7 @@ impl SnapshotProbe {
                 .spawn(|| round_trip(image))
                 .map_or(later, Self::Running),
             Self::Running(thread) => {
-                match thread.join().unwrap_or_else(|panic| Outcome::Failed(message_of(&*panic))) {
+                match thread.join().unwrap_or_else(|panic| Outcome::Failed(panic_message(&*panic))) {
                     Outcome::Passed => later,
                     Outcome::TooLarge => Self::Ended,
                     Outcome::Failed(reason) => {
@@ -114,11 +114,11 @@ fn round_trip(image: Image) -> Outcome {
     lower_thread_priority();
     let Image { version, write, verifier, .. } = image;
     let mut bytes = Vec::new();
-    let mut out = InParts::new(|chunk| {
+    let mut out = ChunkWriter::new(|chunk| {
         bytes.extend_from_slice(chunk);
         if bytes.len() > IMAGE_BYTES_MAX { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(()) }
     });
-    let written = write(&mut out).and_then(|()| out.end());
+    let written = write(&mut out).and_then(|()| out.finish());
     drop(write);
     if let Err(error) = written {
         return if bytes.len() > IMAGE_BYTES_MAX {

@@ -1,4 +1,4 @@
-//! What a member waits for before it can start: host names and, if its directory is empty, the other members.
+//! [`Startup`], which waits for DNS and, if the data directory is empty, asks the other members whether the group exists.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
@@ -10,7 +10,7 @@ use electrode::types::ReplicaId;
 
 use super::census::CensusDriver;
 use super::key_source::KeySource;
-use super::names::{Names, TRY_AGAIN};
+use super::names::{NameCache, RETRY_INTERVAL};
 use super::opening::{OpenError, replica_config};
 use crate::client::session;
 use crate::config::group::Group;
@@ -58,8 +58,8 @@ pub struct Startup {
     data_dir: Option<PathBuf>,
     durability: Option<Durability>,
     joins: bool,
-    earlier: super::names::Book,
-    /// With the bound address and the configuration hash that it is valid for.
+    fallback: super::names::HostAddresses,
+    /// The running query of the other members, with the bound address and the configuration hash for which it is valid.
     census: Option<((SocketAddr, u64), CensusDriver)>,
 }
 
@@ -77,7 +77,7 @@ impl Startup {
     pub fn new(config_file: impl Into<PathBuf>, id: u8) -> Result<Self, OpenError> {
         let path = config_file.into();
         let text = Group::read(&path)?;
-        let unresolved = Group::parse_file(&path, &text, &mut hosts::nobody)?;
+        let unresolved = Group::parse_file(&path, &text, &mut hosts::unspecified)?;
         if usize::from(id) >= unresolved.replicas.len() {
             return Err(OpenError::NoSuchMember { id, members: unresolved.replicas.len() });
         }
@@ -89,12 +89,12 @@ impl Startup {
             data_dir: None,
             durability: None,
             joins: false,
-            earlier: Default::default(),
+            fallback: Default::default(),
             census: None,
         })
     }
 
-    /// The settings in the file. Members with host names have no address yet.
+    /// Returns the settings in the file. Members with host names have no address yet.
     pub fn settings(&self) -> &Group {
         &self.unresolved
     }
@@ -102,7 +102,7 @@ impl Startup {
     /// Resolves the host names once, as a fallback. Call it before entering a network namespace that cannot reach the resolver.
     pub fn resolve_now(&mut self) {
         let names = self.unresolved.host_names.addresses.values().map(|name| hosts::split(name).0);
-        self.earlier = names.filter_map(|host| Some((host.to_owned(), hosts::system(host).ok()?))).collect();
+        self.fallback = names.filter_map(|host| Some((host.to_owned(), hosts::system(host).ok()?))).collect();
     }
 
     /// Sets the member's data directory, which is only read.
@@ -127,7 +127,8 @@ impl Startup {
         Self { joins, ..self }
     }
 
-    /// Blocks until the member can start. About once per second, it passes the obstacle to `keep_waiting` and rereads the file.
+    /// Blocks until the member can start. About once per second, it passes the reason for waiting to
+    /// `keep_waiting` and rereads the file.
     ///
     /// The member's own host name must resolve to an address of this host, unless it has a listen address. A member that has state
     /// or [joins](Self::join) does not wait for the other names; its node finds them later.
@@ -143,7 +144,7 @@ impl Startup {
             return Err(OpenError::NoDirectory(self.durability.unwrap_or(self.unresolved.durability)));
         }
         loop {
-            let retry_at = Instant::now() + TRY_AGAIN;
+            let retry_at = Instant::now() + RETRY_INTERVAL;
             match self.attempt()? {
                 Attempt::Ready(group, mode) => return Ok((*group, mode)),
                 Attempt::Waiting(reason) if !keep_waiting(&reason) => return Err(OpenError::Cancelled),
@@ -166,11 +167,11 @@ impl Startup {
 
     fn attempt(&mut self) -> Result<Attempt, OpenError> {
         let (me, has_state) = (usize::from(self.id), self.has_state());
-        let names = Names::resolve(&self.unresolved, self.data_dir.as_deref(), &self.earlier);
+        let names = NameCache::resolve(&self.unresolved, self.data_dir.as_deref(), &self.fallback);
         let own_host = self.unresolved.host_names.addresses.get(&me).map(|name| hosts::split(name).0);
         let needs_all = !self.joins && !matches!(has_state, Ok(true));
         let mut look_up = |host: &str| match names.look_up_for(&self.unresolved, me, host) {
-            Err(_) if !needs_all && Some(host) != own_host => hosts::nobody(host),
+            Err(_) if !needs_all && Some(host) != own_host => hosts::unspecified(host),
             found => found,
         };
         let mut group = match Group::parse_file(&self.path, &self.text, &mut look_up) {
@@ -185,16 +186,16 @@ impl Startup {
             return Ok(Attempt::Waiting(format!(
                 "{} is not an address of this host. This replica waits until the name is updated. Check its ID; \
                  behind NAT, set listen_address",
-                group.place(me)
+                group.display_address(me)
             )));
         }
         if !self.joins || has_state? {
             return Ok(Attempt::Ready(group.into(), StartMode::Restart));
         }
-        self.take_census(group, &names)
+        self.ask_peers(group, &names)
     }
 
-    fn take_census(&mut self, group: Group, names: &Names) -> Result<Attempt, OpenError> {
+    fn ask_peers(&mut self, group: Group, names: &NameCache) -> Result<Attempt, OpenError> {
         let peers = session::Group::new(&group);
         if let Some(file) = group.key_file.clone() {
             KeySource::new(file, Arc::default())
@@ -213,14 +214,14 @@ impl Startup {
                 opened => opened.map_err(failed)?,
             },
         };
-        let deadline = Instant::now() + TRY_AGAIN;
+        let deadline = Instant::now() + RETRY_INTERVAL;
         let finding = census.run(&peers, group.auto_bootstrap, deadline).map_err(failed)?;
         let describe = |member: ReplicaId| match names.conflict(&group, member.index()) {
             Some(other) if group.replicas[member.index()].ip().is_unspecified() => format!(
                 "replica {member} at {} (resolves to the same address and port as replica {other}: check DNS)",
                 group.host_names.addresses[&member.index()]
             ),
-            _ => format!("replica {member} at {}", group.place(member.index())),
+            _ => format!("replica {member} at {}", group.display_address(member.index())),
         };
 
         self.census = Some((key, census));
@@ -260,12 +261,12 @@ mod tests {
         std::fs::write(&file, "group = 1\nreplicas = [{ index = 0, address = 'localhost:7100' }]").unwrap();
         let mut startup = Startup::new(file, 0).unwrap();
         startup.resolve_now();
-        let saved = startup.earlier.insert("localhost".into(), vec![[127, 0, 0, 9].into()]).unwrap();
+        let saved = startup.fallback.insert("localhost".into(), vec![[127, 0, 0, 9].into()]).unwrap();
 
         // A name with a NUL byte fails to resolve without a DNS query.
         let mut group = startup.settings().clone();
         group.host_names.addresses.insert(0, "gone\0:7100".into());
-        let look_up = |earlier| Names::resolve(&group, None, &earlier).look_up("gone\0").ok();
+        let look_up = |fallback| NameCache::resolve(&group, None, &fallback).look_up("gone\0").ok();
         assert_eq!(look_up([].into()), None);
         assert_eq!(look_up([("gone\0".into(), saved.clone())].into()).as_ref(), Some(&saved));
 

@@ -74,7 +74,7 @@ impl Watch {
         Some(Status { applied, ..self.status.borrow_and_update().clone() })
     }
 
-    /// A subscription that has seen the current status.
+    /// Returns a subscription that has seen the current status.
     pub(super) fn subscribe(&self) -> Self {
         let mut watch = self.clone();
         watch.status.mark_unchanged();
@@ -117,7 +117,7 @@ impl StatusPublisher {
         {
             sender.send_modify(|status| {
                 (status.view, status.role, status.quorum, status.protocol_version) = current;
-                status.leader = replica.is_led().then(|| replica.leader().0);
+                status.leader = replica.is_normal().then(|| replica.leader().0);
             });
         }
     }

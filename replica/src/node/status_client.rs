@@ -14,12 +14,11 @@ use crate::client::socket::{ignore_transient, open_socket, receive};
 use crate::core::status::{RoleName, Status};
 use crate::wire::message::Packet;
 
-/// How long each replica has for its answer.
-pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause between two status requests to a replica that does not answer.
-const STATUS_RETRY: Duration = Duration::from_millis(20);
-/// How long a status without counters is not enough.
-const COUNTERS_PATIENCE: Duration = Duration::from_millis(200);
+/// How long each replica has to respond.
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// How long to wait for a reply with counters after one without.
+const COUNTERS_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The mask of the removed members, which a status has if there are any.
 #[derive(serde::Deserialize)]
@@ -60,36 +59,38 @@ impl StatusClient {
         mut inspect: impl FnMut(&NodeStatus, &[u8]),
     ) -> io::Result<Vec<Option<NodeStatus>>> {
         let members = self.group.members().to_vec();
-        // The nonce tells the replies of this round, and who each is from: addresses can be rewritten on the way.
+        // The nonce identifies the round and the member, because NAT can rewrite source addresses.
         let base = nonce & !0xff;
         let mut found: Vec<Option<NodeStatus>> = vec![None; members.len()];
         let (socket, mut packet, mut buffer) = (lock(&self.socket), Vec::new(), [0; 2048]);
         let deadline = Instant::now() + timeout;
-        let (mut send_at, mut times) = (Instant::now(), 0);
-        // A long question that is late may still bring the counters that the answer to a short one leaves out.
-        let patience = send_at + COUNTERS_PATIENCE;
+        let (mut send_at, mut attempts) = (Instant::now(), 0);
+        // The reply to a short request omits the counters, but the reply to a long one may still arrive.
+        let counters_deadline = send_at + COUNTERS_TIMEOUT;
         loop {
             let now = Instant::now();
-            let is_all =
-                |status: &NodeStatus| status.node.has_counters() || status.node.is_short || now >= patience;
-            let is_missing =
-                |index: &usize| found.get(*index).is_some_and(|status| !status.as_ref().is_some_and(is_all));
+            let is_complete = |status: &NodeStatus| {
+                status.node.has_counters() || status.node.is_short || now >= counters_deadline
+            };
+            let is_missing = |index: &usize| {
+                found.get(*index).is_some_and(|status| !status.as_ref().is_some_and(is_complete))
+            };
             let missing: Vec<_> =
                 self.group.active().iter().map(ReplicaId::index).filter(is_missing).collect();
-            if now >= deadline || missing.is_empty() || now >= patience && sufficient(&found) {
+            if now >= deadline || missing.is_empty() || now >= counters_deadline && sufficient(&found) {
                 break;
             }
             if now >= send_at {
                 for index in missing {
                     let nonce = base | index as u64;
-                    if times % 2 == 0 {
+                    if attempts % 2 == 0 {
                         self.group.encode_status_request(nonce, &mut packet);
                     } else {
                         self.group.encode_short_status_request(nonce, &mut packet);
                     }
                     ignore_transient(socket.send_to(&packet, members[index]))?;
                 }
-                (send_at, times) = (now + STATUS_RETRY, times + 1);
+                (send_at, attempts) = (now + RETRY_INTERVAL, attempts + 1);
             }
             let Some(length) = receive(&socket, &mut buffer, send_at.min(deadline))? else { continue };
             if let Some(Packet::StatusReply { nonce, json }) =
@@ -100,9 +101,9 @@ impl StatusClient {
                 let status: NodeStatus = serde_json::from_slice(json).map_err(|error| {
                     io::Error::new(io::ErrorKind::InvalidData, format!("status reply: {error}"))
                 })?;
-                // Another one may have moved to that address.
-                let is_meant = u64::from(status.replica.id.0) == nonce & 0xff;
-                if is_meant && (slot.is_none() || status.node.has_counters() || status.node.is_short) {
+                // Another member may have moved to that address.
+                let is_expected = u64::from(status.replica.id.0) == nonce & 0xff;
+                if is_expected && (slot.is_none() || status.node.has_counters() || status.node.is_short) {
                     inspect(&status, json);
                     if let Ok(Removals { removed }) = serde_json::from_slice(json) {
                         self.group.mark_removed(ReplicaSet::from_mask(removed));
@@ -115,34 +116,34 @@ impl StatusClient {
     }
 }
 
-/// The leader of the latest view, if one responded.
+/// Returns the leader of the latest view, if one responded.
 pub fn leader(statuses: &[Option<NodeStatus>]) -> Option<&Status> {
-    let answers = statuses.iter().flatten().map(|status| &status.replica);
-    answers.filter(|replica| replica.role == RoleName::Leader).max_by_key(|replica| replica.view)
+    let replicas = statuses.iter().flatten().map(|status| &status.replica);
+    replicas.filter(|replica| replica.role == RoleName::Leader).max_by_key(|replica| replica.view)
 }
 
-/// The voters according to the latest leader, or else the latest view, or else the first `founders` members.
+/// Returns the voters according to the latest leader, or else the latest view, or else the first `initial_voters` members.
 /// They may include members that the configuration does not list.
-pub fn voters(statuses: &[Option<NodeStatus>], founders: usize) -> Vec<usize> {
-    let answers = statuses.iter().flatten().map(|status| &status.replica);
-    let latest = answers.max_by_key(|replica| (replica.role == RoleName::Leader, replica.view));
+pub fn voters(statuses: &[Option<NodeStatus>], initial_voters: usize) -> Vec<usize> {
+    let replicas = statuses.iter().flatten().map(|status| &status.replica);
+    let latest = replicas.max_by_key(|replica| (replica.role == RoleName::Leader, replica.view));
     let voters = latest.and_then(|replica| replica.voters.as_ref());
-    voters.map_or((0..founders).collect(), |voters| voters.iter().map(|id| id.index()).collect())
+    voters.map_or((0..initial_voters).collect(), |voters| voters.iter().map(|id| id.index()).collect())
 }
 
-/// The member to take a backup from, preferably a follower, and an op that covers all acknowledged writes. `None` unless a leader has
-/// a quorum.
-pub fn backup_donor(statuses: &[Option<NodeStatus>], founders: usize) -> Option<(ReplicaId, OpNumber)> {
+/// Returns the member to take a backup from, preferably a follower, and an op that covers all acknowledged
+/// writes. Returns `None` unless a leader has a quorum.
+pub fn backup_donor(statuses: &[Option<NodeStatus>], initial_voters: usize) -> Option<(ReplicaId, OpNumber)> {
     let replicas = || statuses.iter().flatten().map(|status| &status.replica);
     let leader = leader(statuses)?;
     let same_view = || replicas().filter(|replica| replica.view == leader.view);
-    if same_view().filter(|replica| !replica.observes).count() <= voters(statuses, founders).len() / 2 {
+    if same_view().filter(|replica| !replica.observes).count() <= voters(statuses, initial_voters).len() / 2 {
         return None;
     }
     Some((*backup_donors(statuses).last()?, leader.last_op))
 }
 
-/// The leader and the followers that agree with it, the best source of a backup last.
+/// Returns the leader and the followers that agree with it, with the best source of a backup last.
 pub(crate) fn backup_donors(statuses: &[Option<NodeStatus>]) -> Vec<ReplicaId> {
     let Some(leader) = leader(statuses) else { return Vec::new() };
     let agrees = |replica: &&Status| {

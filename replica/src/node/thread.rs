@@ -8,18 +8,18 @@ use tokio::sync::{oneshot, watch};
 
 use super::app_thread::AppThread;
 use super::driver::Driver;
-use super::driver::handover::{POLL_INTERVAL, Shutdown, Transfer, TransferError};
+use super::driver::leadership_transfer::{POLL_INTERVAL, Shutdown, Transfer, TransferError};
 use super::driver::standby::Ended;
 use super::inspect::Task;
 use super::settings::ReloadError;
 use super::snapshot_probe::SnapshotProbe;
 use super::status::{Role, Status, Stopped};
 use super::watchdog::{STOP_TIMEOUTS, Watchdog};
-use crate::client::queue::{belong_to, lock};
+use crate::client::queue::{lock, set_owner_thread};
 use crate::core::{MachineCall, hang_timeout_ns};
-use crate::machine::{StateMachine, message_of};
+use crate::machine::{StateMachine, panic_message};
 
-/// Commands that are executed between two steps.
+/// The maximum number of commands between two steps.
 const BURST: usize = 64;
 /// How long a stopping node waits for the callback to take the last notices.
 const NOTICES_TIMEOUT: Duration = Duration::from_secs(1);
@@ -89,7 +89,7 @@ fn close<M: StateMachine>(
     let stopped = match outcome {
         Ok(result) => result.and_then(|()| driver.close()).err().map(Stopped::Failed),
         Err(panic) => {
-            Some(Stopped::Panicked { op: driver.replica().applied().0 + 1, message: message_of(&*panic) })
+            Some(Stopped::Panicked { op: driver.replica().applied().0 + 1, message: panic_message(&*panic) })
         }
     };
     let (timeout, is_hung, is_in_job) =
@@ -97,7 +97,7 @@ fn close<M: StateMachine>(
     let probe = control.as_mut().map(|control| std::mem::replace(&mut control.probe, SnapshotProbe::Ended));
     let (callers, standby) = (driver.take_callers(), std::thread::current().id());
     let release = move || {
-        belong_to(standby);
+        set_owner_thread(standby);
         driver.release(probe)
     };
     let mut release = AppThread::spawn("electrode-release".into(), release);

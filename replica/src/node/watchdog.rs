@@ -1,6 +1,6 @@
-//! Keeps a node's promises to its callers while its event loop is blocked, by application code or by a disk.
+//! Enforces a node's timeouts while its event loop is blocked by application code or by the disk.
 //!
-//! The standby thread runs the watchdog. It fires the timeouts of calls, tells the operator, and lets a stop end.
+//! The standby thread runs the watchdog. It times out calls, warns the operator, and lets a stop complete.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 use super::driver::local::Local;
-use super::driver::{Notice, Operator};
+use super::driver::{Notice, NoticeCallback};
 use super::status::Stopped;
 use crate::client::calls::Calls;
-use crate::client::handout::hand_out;
+use crate::client::completions::complete_all;
 use crate::client::queue::{Queue, lock};
 use crate::client::{Call, Reason};
 
@@ -24,7 +24,7 @@ const BLOCKED_AFTER: Duration = Duration::from_millis(200);
 /// A stop leaves blocked threads behind after this many hang timeouts.
 pub(super) const STOP_TIMEOUTS: u32 = 10;
 
-/// What the handles of a node share with its watchdog.
+/// The state that a node's handles share with its watchdog.
 #[derive(Debug)]
 pub(super) struct Timers {
     timeout: Duration,
@@ -39,7 +39,7 @@ impl Timers {
     }
 
     /// Gives a call the node's timeout, unless it `is_exempt` by then.
-    pub fn limit<T: 'static>(
+    pub fn with_timeout<T: 'static>(
         self: Arc<Self>,
         mut call: Call<T, Reason>,
         is_exempt: impl Fn() -> bool + Send + 'static,
@@ -66,7 +66,7 @@ pub(super) struct Watchdog {
     timers: Arc<Timers>,
     queue: Arc<Queue>,
     calls: Arc<Mutex<Calls>>,
-    notices: Option<Box<Operator>>,
+    notices: Option<Box<NoticeCallback>>,
     polls: Arc<AtomicU64>,
     /// The last count of polls, and when it was read.
     seen: (u64, Instant),
@@ -75,7 +75,12 @@ pub(super) struct Watchdog {
 }
 
 impl Watchdog {
-    pub fn new(replica: u8, local: &Local, timers: Arc<Timers>, notices: Option<Box<Operator>>) -> Self {
+    pub fn new(
+        replica: u8,
+        local: &Local,
+        timers: Arc<Timers>,
+        notices: Option<Box<NoticeCallback>>,
+    ) -> Self {
         let (queue, polls) = (Arc::clone(&local.consumer.queue), Arc::clone(&local.polls));
         let calls = local.calls.clone().expect("a node has sessions");
         Self {
@@ -107,10 +112,10 @@ impl Watchdog {
     /// Returns for how long the event loop has not run.
     pub fn fire_timeouts(&mut self) -> Duration {
         let (now, polls) = (Instant::now(), self.polls.load(Relaxed));
-        let is_over = |(start, timer): &mut (Instant, oneshot::Sender<()>)| {
+        let is_expired = |(start, timer): &mut (Instant, oneshot::Sender<()>)| {
             timer.is_closed() || now - *start >= self.timers.timeout
         };
-        let fired: Vec<_> = lock(&self.timers.reads).extract_if(.., is_over).collect();
+        let fired: Vec<_> = lock(&self.timers.reads).extract_if(.., is_expired).collect();
         drop(fired);
         let (earlier_polls, read_at) = std::mem::replace(&mut self.seen, (polls, now));
         // A pause of the whole process does not count.
@@ -118,12 +123,12 @@ impl Watchdog {
         if polls != earlier_polls {
             (self.blocked, self.has_warned) = (Duration::ZERO, false);
         } else if self.blocked >= BLOCKED_AFTER {
-            let (mut calls, mut answered) = (lock(&self.calls), Vec::new());
+            let (mut calls, mut completed) = (lock(&self.calls), Vec::new());
             calls.expire(self.queue.steal(), now);
-            calls.swap_answered(&mut answered);
+            calls.swap_completed(&mut completed);
             drop(calls);
             self.queue.notify();
-            hand_out(&mut answered);
+            complete_all(&mut completed);
         }
         self.blocked
     }

@@ -13,7 +13,8 @@ use super::directories::{self, Directories, Directory, INITIAL_ID, Lifetime};
 use super::record::{self, Replay};
 use super::{Batch, DiskStateMachine, MachineError};
 use crate::machine::{
-    ANSWER_BYTES_MAX, At, Halt, Image, LONG_ANSWER_BYTES_MAX, Maker, RestoreError, StateMachine, Verb,
+    At, Factory, Halt, Image, LARGE_RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX, RequestKind, RestoreError,
+    StateMachine,
 };
 use crate::state_digest::StateDigest;
 
@@ -25,8 +26,8 @@ const NOT_OPEN: &str = "the state machine is not open";
 
 type Open = dyn Fn(&Path) -> Result<Box<dyn DiskStateMachine>, MachineError> + Send + Sync;
 
-/// What the machines of one member share.
-struct Factory {
+/// The state that all machines of one member share.
+struct Shared {
     name: &'static str,
     open: Box<Open>,
     restore: fn(&Path, u32, &mut dyn Read) -> Result<(), MachineError>,
@@ -37,7 +38,7 @@ struct Factory {
 /// [`BackupSource::data_dir`](crate::BackupSource::data_dir) and `testing::Simulation::raw`.
 #[non_exhaustive]
 pub struct OnDisk {
-    factory: Arc<Factory>,
+    shared: Arc<Shared>,
     /// The machine is dropped before its directory.
     opened: Option<(Box<dyn DiskStateMachine>, Arc<Directory>)>,
     /// The directory that a restored checkpoint names.
@@ -65,7 +66,7 @@ impl OnDisk {
         open: impl Fn(&Path) -> Result<M, MachineError> + Send + Sync + 'static,
     ) -> Result<Self, MachineError> {
         let mut machine =
-            Self { commits_each_op: true, ..Self::maker(dir.into(), Lifetime::Temporary, open).make() };
+            Self { commits_each_op: true, ..Self::factory(dir.into(), Lifetime::Temporary, open).make() };
         machine.open_directory(machine.directories().create(|_| Ok(()))?)?;
         Ok(machine)
     }
@@ -76,19 +77,19 @@ impl OnDisk {
     }
 
     /// Makes machines that are not open until [`Self::open`], or until they restore a snapshot.
-    pub(crate) fn maker<M: DiskStateMachine>(
+    pub(crate) fn factory<M: DiskStateMachine>(
         data_dir: PathBuf,
         lifetime: Lifetime,
         open: impl Fn(&Path) -> Result<M, MachineError> + Send + Sync + 'static,
-    ) -> Maker<Self> {
-        let factory = Arc::new(Factory {
+    ) -> Factory<Self> {
+        let shared = Arc::new(Shared {
             name: M::name(),
             open: Box::new(move |dir| Ok(Box::new(open(dir)?))),
             restore: M::restore,
             directories: Directories::new(data_dir, lifetime),
         });
-        Maker::new(move || Self {
-            factory: Arc::clone(&factory),
+        Factory::new(move || Self {
+            shared: Arc::clone(&shared),
             opened: None,
             checkpoint_id: INITIAL_ID,
             op: 0,
@@ -102,7 +103,7 @@ impl OnDisk {
     }
 
     pub(crate) fn directories(&self) -> &Arc<Directories> {
-        &self.factory.directories
+        &self.shared.directories
     }
 
     /// Whether a restart continues from the machine's files, so that checkpoints stand in for stored snapshots.
@@ -145,7 +146,7 @@ impl OnDisk {
     }
 
     fn open_directory(&mut self, directory: Arc<Directory>) -> Result<(), MachineError> {
-        self.opened = Some(((self.factory.open)(&directory.path)?, directory));
+        self.opened = Some(((self.shared.open)(&directory.path)?, directory));
         Ok(())
     }
 
@@ -220,7 +221,7 @@ impl OnDisk {
             return Ok(());
         }
         self.machine_mut()?.apply(command, at, response)?;
-        if response.len() > self.answer_bytes_max().clamp(ANSWER_BYTES_MAX, LONG_ANSWER_BYTES_MAX) {
+        if response.len() > self.answer_bytes_max().clamp(RESPONSE_BYTES_MAX, LARGE_RESPONSE_BYTES_MAX) {
             *response = Vec::new();
         }
         record::push_entry(self.batch.get_or_insert_default(), command, at, response);
@@ -255,7 +256,7 @@ impl OnDisk {
                 let (length, mut entries) = (read_u64(image)?, Vec::new());
                 (&mut *image).take(length).read_to_end(&mut entries)?;
                 self.open_directory(
-                    self.directories().create(|dir| (self.factory.restore)(dir, version, image))?,
+                    self.directories().create(|dir| (self.shared.restore)(dir, version, image))?,
                 )?;
                 // This record replaces the donor's.
                 self.oldest_needed = committed;
@@ -313,12 +314,12 @@ impl StateMachine for OnDisk {
         true
     }
 
-    fn check(&self, request: &[u8], asked: Verb) -> Option<Verb> {
-        self.machine()?.check(request, asked)
+    fn check(&self, request: &[u8], kind: RequestKind) -> Option<RequestKind> {
+        self.machine()?.check(request, kind)
     }
 
     fn answer_bytes_max(&self) -> usize {
-        self.machine().map_or(ANSWER_BYTES_MAX, DiskStateMachine::response_bytes_max)
+        self.machine().map_or(RESPONSE_BYTES_MAX, DiskStateMachine::response_bytes_max)
     }
 
     fn advance(&mut self, at: At) {
@@ -339,7 +340,7 @@ impl StateMachine for OnDisk {
     }
 
     fn machine_id(&self) -> String {
-        format!("disk:{}", self.factory.name)
+        format!("disk:{}", self.shared.name)
     }
 
     fn app_state(&self) -> Option<&dyn Any> {
@@ -354,7 +355,7 @@ impl StateMachine for OnDisk {
 impl fmt::Debug for OnDisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("OnDisk")
-            .field("name", &self.factory.name)
+            .field("name", &self.shared.name)
             .field("op", &self.op)
             .finish_non_exhaustive()
     }

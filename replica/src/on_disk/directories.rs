@@ -139,7 +139,7 @@ impl Directories {
         Ok(())
     }
 
-    /// The checkpoints from `op` on will refer to `directory`.
+    /// Retains `directory`, to which the checkpoints from `op` on will refer.
     pub(super) fn keep(&self, directory: &Arc<Directory>, op: u64) {
         if self.lifetime != Lifetime::Temporary {
             lock(&self.kept).iter_mut().for_each(|(until, _)| *until = op.min(*until));
@@ -156,12 +156,12 @@ impl Directories {
         lock(&self.kept).push((op, directory));
     }
 
-    /// No restart needs the records up to this op.
+    /// Returns the op up to which no restart needs the records.
     pub(super) fn unneeded_upto(&self) -> u64 {
         if self.lifetime == Lifetime::Durable { self.checkpoint.load(Ordering::Relaxed) } else { u64::MAX }
     }
 
-    /// The newest durable checkpoint is that of `op`. Without checkpoints, the member has applied `op`.
+    /// Deletes the directories that the durable checkpoint at `op` supersedes. In `memory` mode, `op` is the last applied op.
     pub(crate) fn on_checkpoint_stored(&self, op: u64) {
         if self.checkpoint.fetch_max(op, Ordering::Relaxed) >= op {
             return;

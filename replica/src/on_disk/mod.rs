@@ -20,7 +20,7 @@ use std::path::Path;
 pub use self::adapter::OnDisk;
 pub(crate) use self::directories::{Directories, Lifetime};
 pub use self::typed::{DiskApp, TypedDisk};
-use crate::machine::{ANSWER_BYTES_MAX, At, Image, Verb};
+use crate::machine::{At, Image, RESPONSE_BYTES_MAX, RequestKind};
 use crate::state_digest::StateDigest;
 
 /// The bytes of log and records between two checkpoints. They bound the work of a restart.
@@ -96,13 +96,13 @@ pub trait DiskStateMachine: Any + Send {
         Self: Sized;
 
     /// See [`StateMachine::check`](crate::StateMachine::check).
-    fn check(&self, _request: &[u8], asked: Verb) -> Option<Verb> {
-        Some(asked)
+    fn check(&self, _request: &[u8], kind: RequestKind) -> Option<RequestKind> {
+        Some(kind)
     }
 
     /// See [`StateMachine::answer_bytes_max`](crate::StateMachine::answer_bytes_max).
     fn response_bytes_max(&self) -> usize {
-        ANSWER_BYTES_MAX
+        RESPONSE_BYTES_MAX
     }
 
     /// See [`App::next_timer_ms`](crate::App::next_timer_ms). It is called for every op, so keep the time in memory.

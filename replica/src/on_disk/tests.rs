@@ -1,4 +1,4 @@
-//! D15 without threads: crashes between any two steps, against a machine that never restarts.
+//! Single-threaded tests of D15. A machine that crashes between any two steps must match one that never restarts.
 
 use std::fs;
 use std::path::Path;
@@ -22,7 +22,8 @@ struct Member {
 
 impl Member {
     fn restore(dir: &Path, snapshot: Option<&Bytes>) -> Self {
-        let machine = OnDisk::maker(dir.into(), crate::on_disk::Lifetime::Durable, FileCounter::open).make();
+        let machine =
+            OnDisk::factory(dir.into(), crate::on_disk::Lifetime::Durable, FileCounter::open).make();
         let (mut service, applied) = match snapshot {
             Some(bytes) => Service::restore_into(machine, bytes, SESSIONS).unwrap(),
             None => (Service::of(machine, SESSIONS), OpNumber(0)),
@@ -60,7 +61,7 @@ impl Member {
 }
 
 #[test]
-fn crashes_and_transfers_during_replay_change_no_state_and_no_session() {
+fn state_and_sessions_survive_crashes_and_transfers() {
     for seed in 0..electrode_testkit::by_tier(10, 100) {
         let (dir, mut rng) = (tempfile::tempdir().unwrap(), fastrand::Rng::with_seed(seed));
         let (mut member, mut stored) = (Member::restore(dir.path(), None), None);

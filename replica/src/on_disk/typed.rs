@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::{Batch, DiskStateMachine, MachineError};
 use crate::api::{self, Api};
-use crate::machine::{ANSWER_BYTES_MAX, At, Image, Verb};
+use crate::machine::{At, Image, RESPONSE_BYTES_MAX, RequestKind};
 use crate::state_digest::StateDigest;
 
 /// A state machine with typed requests that keeps its state in files, such as an embedded database. Its [`Api`] names the types.
@@ -19,7 +19,7 @@ pub trait DiskApp: Api + Send + Sized {
     const NAME: &'static str;
 
     /// See [`App::ANSWER_BYTES_MAX`](crate::App::ANSWER_BYTES_MAX).
-    const RESPONSE_BYTES_MAX: usize = ANSWER_BYTES_MAX;
+    const RESPONSE_BYTES_MAX: usize = RESPONSE_BYTES_MAX;
 
     /// Applies a command within the current batch. An error stops the member.
     fn apply(&mut self, command: Self::Command, at: At) -> Result<Self::Response, MachineError>;
@@ -127,8 +127,8 @@ impl<A: DiskApp> DiskStateMachine for TypedDisk<A> {
         self.0.state_digest()
     }
 
-    fn check(&self, request: &[u8], asked: Verb) -> Option<Verb> {
-        api::check::<A>(request, asked)
+    fn check(&self, request: &[u8], kind: RequestKind) -> Option<RequestKind> {
+        api::check::<A>(request, kind)
     }
 
     fn response_bytes_max(&self) -> usize {

@@ -1,4 +1,4 @@
-//! The bytecode of one machine's life, and what it comes to when a run of it fails.
+//! Loads the real eBPF bytecode for a simulated host, and reports its failures.
 
 use electrode::Result;
 use electrode::config::EndpointConfig;
@@ -9,11 +9,11 @@ use super::check::Violation;
 use super::frame::MAC;
 
 #[cfg(not(all(feature = "ebpf", target_os = "linux")))]
-pub(super) use self::none::{Object, TestRunError};
+pub(super) use self::stub::{Object, TestRunError};
 #[cfg(all(feature = "ebpf", target_os = "linux"))]
 pub(super) use electrode::simulation::{Bytecode as Object, TestRunError};
 
-/// How the kernel programs of a run are carried out.
+/// How a simulation executes the kernel programs.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 pub enum Programs {
@@ -29,8 +29,8 @@ pub enum Programs {
     Compare,
 }
 
-/// Loads the programs of a new life. Every member has a hook of its own for a whole seed, which is drawn apart from
-/// all else: the same happens without bytecode.
+/// Loads the programs for a new incarnation. The hook is fixed per seed and member. It is drawn from a
+/// separate generator, so that the run matches one without bytecode.
 #[cfg(all(feature = "ebpf", target_os = "linux"))]
 pub(super) fn load(seed: u64, config: &EndpointConfig, now: u64) -> Result<(Object, Box<dyn FastPath>)> {
     use electrode::simulation::TestHook;
@@ -44,8 +44,8 @@ pub(super) fn load(_: u64, _: &EndpointConfig, _: u64) -> Result<(Object, Box<dy
     Err(electrode::simulation::kernel_programs().expect_err("this build has no eBPF support"))
 }
 
-/// C7 is the programs' to keep; anything else that fails leaves nothing to judge.
-pub(super) fn failed(node: usize, error: &TestRunError) -> Violation {
+/// Converts a failed test run into a violation. A modified frame violates C7; other errors are failures of the harness.
+pub(super) fn to_violation(node: usize, error: &TestRunError) -> Violation {
     #[cfg(all(feature = "ebpf", target_os = "linux"))]
     let checker = if matches!(error, TestRunError::Changed) { "C7" } else { "bytecode" };
     #[cfg(not(all(feature = "ebpf", target_os = "linux")))]
@@ -53,9 +53,9 @@ pub(super) fn failed(node: usize, error: &TestRunError) -> Violation {
     Violation::new(checker, node, error.to_string())
 }
 
-/// A build without kernel programs has no object.
+/// Stubs for builds without kernel programs.
 #[cfg(not(all(feature = "ebpf", target_os = "linux")))]
-mod none {
+mod stub {
     use electrode::model::{Kernel, Outcome};
     use electrode::types::{OpNumber, View};
 
@@ -75,7 +75,7 @@ mod none {
             match *self {}
         }
 
-        pub fn meet_carrier(&self) {
+        pub fn count_template(&self) {
             match *self {}
         }
 

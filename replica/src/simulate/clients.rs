@@ -1,4 +1,4 @@
-//! Clients: a few sessions with one request at a time, retried through whatever happens.
+//! The state of the simulated clients, each a session with one request in flight.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -6,24 +6,23 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 
-use super::weather::Weather;
+use super::fault_profile::FaultProfile;
 use super::workload::Workload;
-use crate::client::rows::Rows;
+use crate::client::read_batch::ReadBatcher;
 use crate::client::session::{Group, Session};
 use crate::config::ClusterConfig;
 
-/// One of them.
 pub(super) struct Client {
     pub addr: SocketAddr,
     pub session: Session,
-    pub rows: Rows,
-    /// Requests that are still to be made.
-    pub left: u32,
+    pub read_batcher: ReadBatcher,
+    /// The number of requests still to send.
+    pub remaining: u32,
     pub command: Vec<u8>,
     /// The session and number of the current request, and its first datagrams.
     pub request: (u64, u64),
     pub datagrams: Vec<Vec<u8>>,
-    /// Last op known to be answered when the request was made.
+    /// The highest op that any client had seen in a response when the request started.
     pub after: usize,
 }
 
@@ -34,46 +33,46 @@ impl Client {
     }
 }
 
-/// All of them, and what they saw.
+/// All clients, and the outcomes that they observed.
 pub(super) struct Clients {
     pub group: Group,
-    /// Sessions speak in instants: this is time zero, and only differences matter.
+    /// The `Instant` that stands for virtual time zero.
     pub origin: Instant,
     pub all: Vec<Client>,
-    /// Session ids are counted, not random: a seed replays.
+    /// Session IDs are sequential, so that a seed is reproducible.
     next_id: u64,
     pub workload: Box<dyn Workload>,
-    pub answers: u64,
+    pub responses: u64,
     pub not_applied: BTreeSet<(u64, u64)>,
-    /// Highest op whose answer was seen.
-    pub answered_op: usize,
+    /// The highest op that any client has seen in a response.
+    pub observed_op: usize,
 }
 
 impl Clients {
     pub(super) fn new(
-        weather: &Weather,
+        profile: &FaultProfile,
         config: &ClusterConfig,
         rng: &mut Rng,
         workload: Box<dyn Workload>,
     ) -> Self {
         let mut clients = Self {
-            group: Group::new(config).with_keys(config, weather.authenticated),
+            group: Group::new(config).with_keys(config, profile.authenticated),
             origin: Instant::now(),
             all: Vec::new(),
             next_id: 1,
             workload,
-            answers: 0,
+            responses: 0,
             not_applied: BTreeSet::new(),
-            answered_op: 0,
+            observed_op: 0,
         };
-        for index in 0..weather.clients {
-            let session = clients.session(rng.usize(0..weather.members));
+        for index in 0..profile.clients {
+            let session = clients.session(rng.usize(0..profile.members));
             let addr = ([10, 1, 0, index as u8 + 1], 9000).into();
             clients.all.push(Client {
                 addr,
                 session,
-                rows: Rows::with_id(index as u64),
-                left: u32::MAX,
+                read_batcher: ReadBatcher::with_id(index as u64),
+                remaining: u32::MAX,
                 command: Vec::new(),
                 request: (0, 0),
                 datagrams: Vec::new(),
@@ -92,23 +91,23 @@ impl Clients {
         self.all.len()
     }
 
-    /// Whose address this is.
-    pub(super) fn at(&self, addr: SocketAddr) -> Option<usize> {
+    /// Returns the index of the client with this address.
+    pub(super) fn index_of(&self, addr: SocketAddr) -> Option<usize> {
         self.all.iter().position(|client| client.addr == addr)
     }
 
-    /// Everybody makes `requests` more and stops.
+    /// Makes each client stop after `requests` more requests.
     pub(super) fn finish(&mut self, requests: u32) {
-        // From now on every request has to be served, those of before too (B4).
+        // From now on every request must succeed, including those in flight (B4).
         self.group = self.group.clone().with_timeout(Duration::from_secs(60));
         for client in &mut self.all {
-            client.left = requests;
+            client.remaining = requests;
         }
     }
 
-    /// Whether all requests were answered, and none is left to be made.
+    /// Returns whether all clients have completed all their requests.
     pub(super) fn done(&self) -> bool {
-        self.all.iter().all(|client| client.left == 0 && !client.session.is_busy())
+        self.all.iter().all(|client| client.remaining == 0 && !client.session.is_busy())
     }
 
     pub(super) fn instant(&self, now: u64) -> Instant {

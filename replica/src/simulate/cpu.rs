@@ -1,4 +1,4 @@
-//! Ingress: frames meet a CPU, programs run there step by step, and what becomes of the frame.
+//! Simulated ingress: queues frames on CPUs, steps the kernel programs, and executes their verdicts.
 
 use electrode::abi::Kind;
 use electrode::model::{Action, Outcome, Run, Step, frame};
@@ -6,17 +6,17 @@ use electrode::wire;
 use electrode::words::{GateState, GateWord};
 
 use super::bytecode::Programs;
-use super::check::{Promise, Violation};
+use super::check::{Ack, Violation};
+use super::fault_profile::{MS, US};
 use super::frame::Frame;
 use super::machine::{Machine, Process};
-use super::weather::{MS, US};
-use super::world::{Happening, World};
+use super::world::{SimEvent, World};
 
 impl World {
-    /// A frame reaches a machine.
+    /// Handles a frame that arrives at a host.
     pub(super) fn arrive(&mut self, node: usize, frame: Frame) {
         let machine = &mut self.nodes[node];
-        if !machine.ghosts.is_empty() && self.meet_ghosts(node, &frame) {
+        if !machine.leaked_programs.is_empty() && self.run_leaked_programs(node, &frame) {
             return;
         }
         let machine = &mut self.nodes[node];
@@ -24,23 +24,23 @@ impl World {
             return self.deliver(node, &frame);
         }
         let cpus = machine.cpus.len();
-        let cpu = if self.stage.is_some() { self.staged_cpu(node) } else { self.rng.usize(0..cpus) };
+        let cpu = if self.scenario.is_some() { self.scenario_cpu(node) } else { self.rng.usize(0..cpus) };
         self.nodes[node].cpus[cpu].queue.push_back(frame);
         self.run_cpu(node, cpu);
     }
 
-    /// Programs that should be gone take their part first (plants A17 and P9). Whether one kept the frame.
-    fn meet_ghosts(&mut self, node: usize, frame: &Frame) -> bool {
-        for ghost in 0..self.nodes[node].ghosts.len() {
-            let kernel = &mut self.nodes[node].ghosts[ghost];
-            kernel.control.virtual_now_ns = self.weather.time_of(node, self.now);
+    /// Runs the leaked programs of earlier incarnations (planted bugs A17 and P9). Returns whether one consumed the frame.
+    fn run_leaked_programs(&mut self, node: usize, frame: &Frame) -> bool {
+        for index in 0..self.nodes[node].leaked_programs.len() {
+            let kernel = &mut self.nodes[node].leaked_programs[index];
+            kernel.control.virtual_now_ns = self.profile.local_time(node, self.now);
             let outcome = kernel.process(frame);
             match outcome.action {
                 Action::Pass => {}
                 Action::Drop => return true,
                 Action::Reply(reply) => {
-                    trace!(self, "r{node} GHOST acknowledges");
-                    self.leave(node, reply.into(), true);
+                    trace!(self, "r{node} acknowledges in a leaked program");
+                    self.send_frame(node, reply.into(), true);
                     return true;
                 }
             }
@@ -48,20 +48,20 @@ impl World {
         false
     }
 
-    /// Lets a CPU work until its queue is empty or its program is interrupted.
+    /// Runs a CPU until its queue is empty or its program stalls.
     pub(super) fn run_cpu(&mut self, node: usize, cpu: usize) {
         if self.programs != Programs::Stepped {
-            return self.run_cpu_whole(node, cpu);
+            return self.run_cpu_atomically(node, cpu);
         }
-        while !self.nodes[node].cpus[cpu].planned {
-            if !self.ready(node, cpu) {
+        while !self.nodes[node].cpus[cpu].is_stalled {
+            if !self.ensure_running(node, cpu) {
                 return;
             }
-            if self.staged_stall(node, cpu) {
+            if self.run_to_breakpoint(node, cpu) {
                 continue;
             }
             loop {
-                if self.is_stopped(node, cpu) {
+                if self.maybe_stall(node, cpu) {
                     return;
                 }
                 if self.step_cpu(node, cpu) {
@@ -71,40 +71,39 @@ impl World {
         }
     }
 
-    /// Whether a program is stopped here for a while. Mostly before it changes something: there it matters most
-    /// what others do meanwhile.
-    fn is_stopped(&mut self, node: usize, cpu: usize) -> bool {
-        let Self { nodes, weather, rng, trace, now, .. } = self;
+    /// Randomly stalls the program, and returns whether it did. Stalls favour writes, where races matter most.
+    fn maybe_stall(&mut self, node: usize, cpu: usize) -> bool {
+        let Self { nodes, profile, rng, trace, now, .. } = self;
         let Some(run) = &nodes[node].cpus[cpu].run else { return false };
-        if !(run.is_about_to_write() || rng.u8(0..8) == 0) || !weather.stall.hit(rng) {
+        if !(run.is_about_to_write() || rng.u8(0..8) == 0) || !profile.stall.hit(rng) {
             return false;
         }
-        let most = if rng.bool() { weather.stall_ns_max } else { weather.stall_ns_max.min(300 * US) };
-        let at = *now + rng.u64(1..=most);
+        let max_ns = if rng.bool() { profile.stall_ns_max } else { profile.stall_ns_max.min(300 * US) };
+        let at = *now + rng.u64(1..=max_ns);
         trace.line(*now, || {
-            format!("r{node} cpu{cpu} stands before {} until {:.3} ms", run.next_step(), at as f64 / 1e6)
+            format!("r{node} cpu{cpu} stalls before {} until {:.3} ms", run.next_step(), at as f64 / 1e6)
         });
-        self.nodes[node].cpus[cpu].planned = true;
-        self.plan(at, Happening::Cpu { node, cpu });
+        self.nodes[node].cpus[cpu].is_stalled = true;
+        self.schedule(at, SimEvent::Cpu { node, cpu });
         true
     }
 
-    /// A gate has just closed. Programs that stand before it, with the word that was open, stay there for longer, some of
-    /// them until it is open again: where that goes wrong, it does so rarely by itself.
-    pub(super) fn hold_cpus(&mut self, node: usize) {
-        let Self { nodes, weather, rng, now, stage, .. } = self;
-        if stage.is_some() {
+    /// Prolongs the stalls of programs that read the gate before it was frozen, sometimes until it reopens.
+    /// This race would rarely occur by chance.
+    pub(super) fn prolong_stalls(&mut self, node: usize) {
+        let Self { nodes, profile, rng, now, scenario, .. } = self;
+        if scenario.is_some() {
             return;
         }
-        for cpu in nodes[node].cpus.iter_mut().filter(|cpu| cpu.planned && cpu.run.is_some()) {
+        for cpu in nodes[node].cpus.iter_mut().filter(|cpu| cpu.is_stalled && cpu.run.is_some()) {
             if rng.bool() {
-                cpu.held_until = *now + rng.u64(1..=weather.stall_ns_max.max(5 * MS));
+                cpu.stalled_until = *now + rng.u64(1..=profile.stall_ns_max.max(5 * MS));
             }
         }
     }
 
-    /// Whether there is a program to run; takes the next frame if there is none.
-    fn ready(&mut self, node: usize, cpu: usize) -> bool {
+    /// Starts a program on the next frame if none is running. Returns whether one runs now.
+    fn ensure_running(&mut self, node: usize, cpu: usize) -> bool {
         if self.nodes[node].cpus[cpu].run.is_some() {
             return true;
         }
@@ -113,78 +112,76 @@ impl World {
         true
     }
 
-    /// The next frame that meets a program.
+    /// Dequeues the next frame for the ingress program.
     pub(super) fn next_frame(&mut self, node: usize, cpu: usize) -> Option<Frame> {
         loop {
             let frame = self.nodes[node].cpus[cpu].queue.pop_front()?;
             if self.nodes[node].attached {
                 return Some(frame);
             }
-            // It has left its hook since; the frame goes where it would go without it.
+            // The program was detached after the frame was queued.
             self.deliver(node, &frame);
         }
     }
 
-    /// Runs the program at work to its end.
+    /// Runs the current program to completion.
     pub(super) fn finish_cpu(&mut self, node: usize, cpu: usize) {
         while self.nodes[node].cpus[cpu].run.is_some() && !self.step_cpu(node, cpu) {}
     }
 
-    /// One step of the program at work; whether it was the last.
+    /// Executes one step of the current program. Returns whether it has finished.
     pub(super) fn step_cpu(&mut self, node: usize, cpu: usize) -> bool {
         let now = self.now;
         let machine = &mut self.nodes[node];
         let Some(mut run) = machine.cpus[cpu].run.take() else { return true };
-        machine.kernel.control.virtual_now_ns = self.weather.time_of(node, now);
+        machine.kernel.control.virtual_now_ns = self.profile.local_time(node, now);
         let before = machine.kernel.gate();
         let step = run.step(&mut machine.kernel);
         self.trace.mix(&[node as u64, cpu as u64, machine.kernel.control.gate]);
-        self.tail_moved(node, cpu, run.frame(), before);
+        self.check_tail_advance(node, cpu, run.frame(), before);
         if run.may_answer() {
-            self.answers_alone(node);
+            self.check_cached_read(node);
         }
         let Step::Done(outcome) = step else {
             self.nodes[node].cpus[cpu].run = Some(run);
             return false;
         };
-        self.judged(node, cpu, &run.frame().into(), outcome);
+        self.apply_verdict(node, cpu, &run.frame().into(), outcome);
         true
     }
 
-    /// C13: a kernel may answer by itself only while nobody has led a later view.
-    pub(super) fn answers_alone(&mut self, node: usize) {
+    /// C13: the kernel read cache may serve reads only while no later view has a leader.
+    pub(super) fn check_cached_read(&mut self, node: usize) {
         let view = self.nodes[node].kernel.config.view;
         let leads = |machine: &Machine| machine.kernel.gate().state == GateState::Lead;
         let later = self.nodes.iter().position(|machine| leads(machine) && machine.kernel.config.view > view);
         if let Some(later) = later {
-            let what =
-                format!("its kernel answers questions in view {view}, and replica {later} leads already");
-            self.violate(Err(Violation::new("C13", node, what)));
+            let detail = format!("its kernel serves reads in view {view}, and replica {later} leads already");
+            self.report(Err(Violation::new("C13", node, detail)));
         }
     }
 
-    /// A program that works on `frame` may have moved the tail. F7: whatever it acknowledges later, it promises it
-    /// here.
-    pub(super) fn tail_moved(&mut self, node: usize, cpu: usize, frame: &[u8], before: GateWord) {
+    /// Checks the ack for `frame` if the program has advanced the tail, which commits it to that ack (F7).
+    pub(super) fn check_tail_advance(&mut self, node: usize, cpu: usize, frame: &[u8], before: GateWord) {
         let machine = &self.nodes[node];
         let after = machine.kernel.gate();
         if after.op == before.op {
             return;
         }
         trace!(self, "r{node} cpu{cpu} tail {} -> {} in epoch {}", before.op, after.op, after.epoch);
-        if let Some(promise) = Promise::of(frame, machine.addr)
+        if let Some(ack) = Ack::for_prepare(frame, machine.addr)
             && !machine.kernel.params.log_only
         {
-            let checked = self.checker.promised(node, promise, &machine.kernel);
-            self.violate(checked);
+            let checked = self.checker.check_ack(node, ack, &machine.kernel);
+            self.report(checked);
         }
     }
 
-    /// A program is done with a frame.
-    pub(super) fn judged(&mut self, node: usize, cpu: usize, frame: &Frame, outcome: Outcome) {
+    /// Executes a program's verdict on a frame.
+    pub(super) fn apply_verdict(&mut self, node: usize, cpu: usize, frame: &Frame, outcome: Outcome) {
         *self.verdicts.entry(outcome.verdict).or_default() += 1;
         if outcome.rang {
-            self.ring(node);
+            self.ring_doorbell(node);
         }
         trace!(self, "r{node} cpu{cpu} {}: {}", outcome.verdict.name(), describe(frame));
         match outcome.action {
@@ -192,24 +189,28 @@ impl World {
             Action::Drop => {}
             Action::Reply(reply) => {
                 let published = outcome.verdict == electrode::abi::Verdict::TxAck;
-                self.leave(node, reply.into(), !published || self.nodes[node].kernel.plants.shared_scratch);
+                self.send_frame(
+                    node,
+                    reply.into(),
+                    !published || self.nodes[node].kernel.plants.shared_scratch,
+                );
             }
         }
     }
 
-    /// The stack: a datagram with a right checksum goes into the socket, if there is one with room.
+    /// Models the network stack: queues a valid datagram in the socket, if there is one and it has room.
     pub(super) fn deliver(&mut self, node: usize, frame: &Frame) {
         let machine = &self.nodes[node];
         if matches!(machine.process, Process::Dead) {
             return;
         }
         let Ok(datagram) = frame::parse(frame, machine.addr) else { return };
-        // What comes by a cable has the whole sum.
+        // Frames from a physical link never have a partial checksum.
         if !datagram.checksum_is_full(frame) {
             return;
         }
-        let full = machine.inbox.len() >= self.weather.socket_room || self.staged_full(node);
-        if full || self.weather.socket_loses.hit(&mut self.rng) {
+        let full = machine.inbox.len() >= self.profile.socket_capacity || self.scenario_socket_is_full(node);
+        if full || self.profile.socket_loss.hit(&mut self.rng) {
             trace!(self, "r{node} socket loses {}", describe(frame));
             return;
         }
@@ -219,9 +220,8 @@ impl World {
         self.wake(node, at);
     }
 
-    /// A doorbell rings.
-    fn ring(&mut self, node: usize) {
-        if self.weather.bell_lost.hit(&mut self.rng) {
+    fn ring_doorbell(&mut self, node: usize) {
+        if self.profile.doorbell_loss.hit(&mut self.rng) {
             return;
         }
         self.nodes[node].rang = true;
@@ -231,33 +231,33 @@ impl World {
         }
     }
 
-    /// The process looks at `at`, unless it does so before.
+    /// Schedules the process to run at `at`, unless it runs earlier.
     pub(super) fn wake(&mut self, node: usize, at: u64) {
         let machine = &mut self.nodes[node];
         if !matches!(machine.process, Process::Asleep(_)) {
             return;
         }
-        let at = at.max(machine.stopped_until);
+        let at = at.max(machine.paused_until);
         if at < machine.wake_at {
             machine.wake_at = at;
-            machine.ticket += 1;
-            let ticket = machine.ticket;
-            self.plan(at, Happening::Wake { node, ticket });
+            machine.wake_generation += 1;
+            let generation = machine.wake_generation;
+            self.schedule(at, SimEvent::Wake { node, generation });
         }
     }
 }
 
-/// A frame in a few words.
+/// Summarises a frame for the trace.
 pub(super) fn describe(bytes: &[u8]) -> String {
     // Ethernet, IPv4, UDP: the frames of this simulation have no options.
     let Some(payload) = bytes.get(42..) else { return "a short frame".into() };
-    let ports = || (bytes[29], bytes[33]);
+    let hosts = || (bytes[29], bytes[33]);
     let Ok((header, body)) = wire::parse(payload) else {
-        return format!("{:?} no datagram of ours", ports());
+        return format!("{:?} a foreign datagram", hosts());
     };
-    let (from, to) = ports();
-    let life = header.incarnation.get();
-    let what = match header.kind() {
+    let (from, to) = hosts();
+    let incarnation = header.incarnation.get();
+    let detail = match header.kind() {
         Some(Kind::Prepare) => format!(
             "Prepare {}..={} commit {} epoch {}",
             header.first(),
@@ -269,7 +269,7 @@ pub(super) fn describe(bytes: &[u8]) -> String {
         Some(Kind::Commit) => format!("Commit {}", header.commit()),
         Some(Kind::AskTail) => format!("AskTail #{}", header.round_tag),
         Some(Kind::Tail) => format!("Tail #{}: {}", header.round_tag, header.last()),
-        _ => super::wire::describe_message(body),
+        _ => super::network::describe_message(body),
     };
-    format!(".{from}->.{to} r{} life {life} view {}: {what}", header.sender, header.view())
+    format!(".{from}->.{to} r{} incarnation {incarnation} view {}: {detail}", header.sender, header.view())
 }

@@ -1,7 +1,7 @@
-//! The disk of a machine.
+//! The model of a host's disk.
 //!
-//! What is queued and not yet synced is partly there after a crash: any beginning of it. What storage promises
-//! to be on disk is on disk; that the real one keeps this promise is for its own tests.
+//! A crash keeps all synced data and a random prefix of the rest. The storage module's own tests check that
+//! the real implementation does the same.
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, View};
@@ -10,43 +10,43 @@ use fastrand::Rng;
 use crate::core::log::LogEntry;
 use crate::core::plant::{Plant, Plants};
 use crate::core::snapshot::Snapshot;
-use crate::core::{LogState, Past};
+use crate::core::{LogState, ReplicaMeta};
 use crate::wire::batch::{self, BatchEntry};
 
-/// What is on one disk.
+/// The contents of one disk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Disk {
-    /// Incarnation of the first life here, once there was one.
-    pub born: Option<u32>,
-    /// Incarnation in which each member was first met.
-    pub met: Vec<u32>,
-    /// The last life here, and what is known of lives.
+    /// The first incarnation that used this disk, if any.
+    pub storage_id: Option<u32>,
+    /// The storage ID of each member, or 0 if unknown.
+    pub peer_storage_ids: Vec<u32>,
+    /// The latest incarnation.
     pub incarnation: u32,
-    pub past: Past,
-    /// Current view and last normal view, once anything was promised (D3).
+    pub identity: ReplicaMeta,
+    /// The current and the last normal view, once persisted (D3).
     pub state: Option<(View, View)>,
     pub snapshot: Option<(OpNumber, Bytes)>,
     pub log: Vec<LogEntry>,
-    /// Last op that is safe.
+    /// The last synced op.
     pub durable: OpNumber,
     /// Durability `disk`: the host lost power since the last start.
     pub lost_power: bool,
     /// The disk has dropped a synced batch at some time.
     pub has_lost_synced_data: bool,
-    /// Last op that the sync under way will make safe.
+    /// The last op that the running sync covers.
     pub syncing: Option<OpNumber>,
-    pub writing: Option<Writing>,
+    pub pending_snapshot: Option<PendingSnapshot>,
 }
 
-/// A snapshot on its way to the disk.
+/// A snapshot that is being written.
 #[derive(Clone, Debug)]
-pub(super) enum Writing {
+pub(super) enum PendingSnapshot {
     Encoded(OpNumber, Bytes),
-    /// Encoded only at the end: what was committed meanwhile must not show in it.
+    /// Encoded when the write completes, to verify that later commits do not leak into it.
     State(Box<Snapshot>),
 }
 
-impl Writing {
+impl PendingSnapshot {
     pub(super) fn op(&self) -> OpNumber {
         match self {
             Self::Encoded(op, _) => *op,
@@ -56,66 +56,74 @@ impl Writing {
 }
 
 impl Disk {
-    /// What a replica had in a group of the same name: another history, with members that began at other times.
-    pub(super) fn of_the_past(node: usize, members: usize) -> Self {
-        const BEGAN: u32 = 1_000_000;
-        const FOUNDING: u64 = 1;
+    /// Returns a disk from an earlier bootstrap of the same group, with a different cluster ID, log and storage IDs.
+    pub(super) fn from_old_cluster(node: usize, members: usize) -> Self {
+        const STORAGE_ID: u32 = 1_000_000;
+        const CLUSTER_ID: u64 = 1;
         let mut payload = Vec::new();
-        batch::encode_header(FOUNDING, &mut payload);
+        batch::encode_header(CLUSTER_ID, &mut payload);
         BatchEntry::NO_OP.encode(&mut payload);
         let (view, op) = (View(members as u64), OpNumber(1));
         let entry = LogEntry { view, first: op, last: op, payload: payload.into() };
-        let met = (0..members).map(|member| if member == node { 0 } else { BEGAN }).collect();
-        let mut past = Past::default();
-        past.be_of(FOUNDING);
-        Self { met, past, state: Some((view, view)), log: vec![entry], durable: op, ..Self::default() }
+        let peer_storage_ids =
+            (0..members).map(|member| if member == node { 0 } else { STORAGE_ID }).collect();
+        let mut identity = ReplicaMeta::default();
+        identity.set_cluster_id(CLUSTER_ID);
+        Self {
+            peer_storage_ids,
+            identity,
+            state: Some((view, view)),
+            log: vec![entry],
+            durable: op,
+            ..Self::default()
+        }
     }
 
-    /// In place of one that is lost (D9).
-    pub(super) fn of_replacement(number: u32) -> Self {
-        let mut past = Past::default();
-        past.lose_log();
-        Self { born: Some(1 << 31 | number), past, ..Self::default() }
+    /// Returns the disk of a member that replaces a lost one (D9).
+    pub(super) fn replacement(number: u32) -> Self {
+        let mut identity = ReplicaMeta::default();
+        identity.mark_log_incomplete();
+        Self { storage_id: Some(1 << 31 | number), identity, ..Self::default() }
     }
 
-    /// A life begins.
-    pub(super) fn begin_life(&mut self, incarnation: u32) {
-        self.born.get_or_insert(incarnation);
-        self.past.begin_life(self.incarnation, incarnation);
+    pub(super) fn begin_incarnation(&mut self, incarnation: u32) {
+        self.storage_id.get_or_insert(incarnation);
+        self.identity.record_incarnation(self.incarnation, incarnation);
         self.incarnation = incarnation;
     }
 
-    /// Last op, safe or not.
+    /// Returns the last op, whether synced or not.
     pub(super) fn end(&self) -> OpNumber {
         let snapshot = self.snapshot.as_ref().map_or(OpNumber(0), |(op, _)| *op);
         self.log.last().map_or(snapshot, |entry| entry.last.max(snapshot))
     }
 
-    /// The process is gone: what was not safe is there up to some point.
+    /// Drops a random suffix of the unsynced log.
     pub(super) fn crash(&mut self, rng: &mut Rng) {
-        let safe = self.log.iter().take_while(|entry| entry.last <= self.durable).count();
-        let kept = rng.usize(safe..=self.log.len());
+        let synced = self.log.iter().take_while(|entry| entry.last <= self.durable).count();
+        let kept = rng.usize(synced..=self.log.len());
         self.log.truncate(kept);
         self.durable = self.end();
         self.syncing = None;
-        self.writing = None;
+        self.pending_snapshot = None;
     }
 
-    /// The last batch of the log cannot be read any more. Storage has noted how far it had synced, and so tells that from a torn end.
-    pub(super) fn damage(&mut self, plants: Plants) {
+    /// Corrupts the last batch. It lies below the sync watermark, so storage can distinguish this from a torn write.
+    pub(super) fn damage(&mut self, bugs: Plants) {
         self.log.pop();
         self.durable = self.end();
-        if !plants.has(Plant::S3) {
-            self.past.lose_log();
+        if !bugs.has(Plant::S3) {
+            self.identity.mark_log_incomplete();
         }
     }
 
-    /// The same after a power loss that set the watermark back, so storage cannot tell whether the batch was acknowledged.
+    /// Corrupts the last batch after a power loss that set the watermark back, so storage cannot tell whether
+    /// it was acknowledged.
     pub(super) fn tear(&mut self) {
         self.log.pop();
         self.has_lost_synced_data = true;
         self.durable = self.end();
-        self.past.degrade_log(LogState::Uncertain);
+        self.identity.degrade_log(LogState::Uncertain);
     }
 
     pub(super) fn put_snapshot(&mut self, op: OpNumber, bytes: Bytes) {

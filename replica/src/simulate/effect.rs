@@ -1,67 +1,66 @@
-//! What can happen to a process wherever it touches the world.
+//! Preemption and crash points, which precede every side effect of a simulated process.
 
 use super::machine::Cpu;
 use super::world::{Shared, World, lock};
 
-/// A process dies in the middle of whatever it does: the payload of the unwinding.
+/// The panic payload that unwinds a killed process.
 pub(super) struct Killed;
 
-/// Interrupted processes at a time: each is a call on the stack.
+/// The limit on simultaneously preempted processes. Each one nests the event loop on the stack.
 const INTERRUPTED_MAX: u32 = 3;
 
-/// Before every effect of the process of `node`: its kernel programs run on a little, it may be interrupted while
-/// the world goes on, and it may die.
-pub(super) fn effect(shared: &Shared, node: usize, what: &'static str) {
+/// Runs before each side effect of a process. Its stalled kernel programs may advance, and it may be preempted or killed.
+pub(super) fn effect(shared: &Shared, node: usize, label: &'static str) {
     let mut world = lock(shared);
     if world.violation.is_some() {
-        // The run is over; nobody looks at what would follow.
+        // The first violation ends the run.
         drop(world);
         std::panic::resume_unwind(Box::new(Killed));
     }
-    world.nudge_cpus(node);
+    world.advance_stalled_programs(node);
     if world.dies_here(node) {
-        trace!(world, "r{node} dies at {what}");
+        trace!(world, "r{node} dies at {label}");
         drop(world);
         std::panic::resume_unwind(Box::new(Killed));
     }
     if world.interrupted < INTERRUPTED_MAX && {
-        let World { weather, rng, .. } = &mut *world;
-        weather.interrupt.hit(rng)
+        let World { profile, rng, .. } = &mut *world;
+        profile.interrupt.hit(rng)
     } {
-        let longest = world.weather.interrupt_ns_max;
-        trace!(world, "r{node} is interrupted at {what}");
+        let max_ns = world.profile.interrupt_ns_max;
+        trace!(world, "r{node} is interrupted at {label}");
         drop(world);
-        pass_time(shared, node, longest);
+        pass_time(shared, node, max_ns);
     }
 }
 
-/// The process of `node` waits for up to `longest` nanoseconds; meanwhile the world goes on.
-pub(super) fn pass_time(shared: &Shared, node: usize, longest: u64) {
+/// Blocks the process for a random time while the rest of the simulation runs.
+pub(super) fn pass_time(shared: &Shared, node: usize, max_ns: u64) {
     let mut world = lock(shared);
     if world.interrupted >= INTERRUPTED_MAX {
         return;
     }
-    // Short times are as interesting as long ones.
-    let most = world.rng.u64(1..=longest);
-    let until = world.now + world.rng.u64(1..=most);
+    // Draw twice to favour short delays.
+    let bound = world.rng.u64(1..=max_ns);
+    let until = world.now + world.rng.u64(1..=bound);
     world.interrupted += 1;
     let event_loop = world.event_loop;
     drop(world);
     event_loop(shared, until);
     let mut world = lock(shared);
     world.interrupted -= 1;
-    if world.nodes[node].doomed {
+    if world.nodes[node].kill_pending {
         drop(world);
         std::panic::resume_unwind(Box::new(Killed));
     }
 }
 
 impl World {
-    /// Programs that were interrupted take a few steps more.
-    fn nudge_cpus(&mut self, node: usize) {
+    /// Randomly advances stalled programs by a few steps.
+    fn advance_stalled_programs(&mut self, node: usize) {
         for cpu in 0..self.nodes[node].cpus.len() {
-            let Cpu { run, held_until, .. } = &self.nodes[node].cpus[cpu];
-            if run.is_some() && *held_until <= self.now && self.weather.nudge.hit(&mut self.rng) {
+            let Cpu { run, stalled_until, .. } = &self.nodes[node].cpus[cpu];
+            if run.is_some() && *stalled_until <= self.now && self.profile.stall_advance.hit(&mut self.rng) {
                 for _ in 0..self.rng.u32(1..4) {
                     if self.step_cpu(node, cpu) {
                         break;
@@ -74,8 +73,8 @@ impl World {
     fn dies_here(&mut self, node: usize) -> bool {
         match &mut self.nodes[node].dies_in {
             Some(0) => true,
-            Some(left) => {
-                *left -= 1;
+            Some(remaining) => {
+                *remaining -= 1;
                 false
             }
             None => false,

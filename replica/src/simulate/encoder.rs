@@ -1,4 +1,4 @@
-//! Encoding a snapshot takes its time, and nothing wakes the process when it is done.
+//! Simulated snapshot encoders. Encoding takes virtual time, and its completion does not wake the process.
 
 use std::collections::VecDeque;
 
@@ -9,42 +9,42 @@ use super::world::{Shared, lock};
 use crate::core::snapshot::{Snapshot, SnapshotStream};
 use crate::storage::encoder::Encoder;
 
-/// Encoder of one life.
+/// Encodes each snapshot after a random delay.
 pub(super) struct SimEncoder {
     shared: Shared,
-    /// What is under way, and when it will be done.
-    under_way: VecDeque<(u64, Box<Snapshot>)>,
-    /// Those for somebody who reads them in parts.
+    /// Snapshots to encode into a buffer, with their completion times.
+    buffered: VecDeque<(u64, Box<Snapshot>)>,
+    /// Snapshots to encode as streams, with their completion times.
     streams: VecDeque<(u64, Box<Snapshot>)>,
 }
 
 impl SimEncoder {
     pub(super) fn new(shared: Shared) -> Self {
-        Self { shared, under_way: VecDeque::new(), streams: VecDeque::new() }
+        Self { shared, buffered: VecDeque::new(), streams: VecDeque::new() }
     }
 
-    /// When one is done that begins now.
+    /// Draws the completion time of a snapshot that starts now.
     fn done_at(&self) -> u64 {
         let mut world = lock(&self.shared);
-        let longest = world.weather.encode_ns_max;
-        world.now + if longest > 0 { world.rng.u64(0..=longest) } else { 0 }
+        let max_ns = world.profile.encode_ns_max;
+        world.now + if max_ns > 0 { world.rng.u64(0..=max_ns) } else { 0 }
     }
 }
 
 /// Encodes each snapshot at the driver's next poll.
 #[derive(Default)]
 pub(super) struct InlineEncoder {
-    whole: VecDeque<(u64, Box<Snapshot>)>,
+    buffered: VecDeque<(u64, Box<Snapshot>)>,
     streams: VecDeque<(u64, Box<Snapshot>)>,
 }
 
 impl Encoder for InlineEncoder {
     fn encode(&mut self, snapshot: Box<Snapshot>) {
-        self.whole.push_back((0, snapshot));
+        self.buffered.push_back((0, snapshot));
     }
 
     fn take(&mut self) -> Option<(OpNumber, Bytes)> {
-        first_done(&mut self.whole, 0)
+        first_done(&mut self.buffered, 0)
     }
 
     fn write(&mut self, snapshot: Box<Snapshot>) {
@@ -56,7 +56,7 @@ impl Encoder for InlineEncoder {
     }
 }
 
-/// Encoded only now: what was committed meanwhile must not show in it.
+/// Encodes the first snapshot if it is due. Encoding this late verifies that later commits do not leak into it.
 fn first_done(queue: &mut VecDeque<(u64, Box<Snapshot>)>, now: u64) -> Option<(OpNumber, Bytes)> {
     queue.front().filter(|(done_at, _)| *done_at <= now)?;
     let (_, snapshot) = queue.pop_front()?;
@@ -65,11 +65,11 @@ fn first_done(queue: &mut VecDeque<(u64, Box<Snapshot>)>, now: u64) -> Option<(O
 
 impl Encoder for SimEncoder {
     fn encode(&mut self, snapshot: Box<Snapshot>) {
-        self.under_way.push_back((self.done_at(), snapshot));
+        self.buffered.push_back((self.done_at(), snapshot));
     }
 
     fn take(&mut self) -> Option<(OpNumber, Bytes)> {
-        first_done(&mut self.under_way, lock(&self.shared).now)
+        first_done(&mut self.buffered, lock(&self.shared).now)
     }
 
     fn write(&mut self, snapshot: Box<Snapshot>) {

@@ -1,62 +1,61 @@
-//! Faults that come by the clock: links that break, processes that are stopped, machines that die, some of them for
-//! good, and somebody who plays back what was said before.
+//! Scheduled faults: partitions, pauses, crashes, lost or restored disks, and replayed traffic.
 
 use super::disk::Disk;
-use super::machine::{Copied, Fate, Machine, Process};
-use super::weather::{MS, US};
-use super::world::{Fault, Happening, World};
+use super::fault_profile::{MS, US};
+use super::machine::{DiskBackup, Machine, Process, RestartMode};
+use super::world::{Fault, SimEvent, World};
 use crate::config::Durability;
-use crate::core::Electorate;
+use crate::core::Voters;
 use electrode::types::ReplicaId;
 
-/// How long after the faults everything must have settled (C10).
+/// The time within which the group must converge after the faults end (C10).
 const SETTLE_NS: u64 = 4_000 * MS;
 /// Requests that each client makes after the faults.
 const LAST_REQUESTS: u32 = 10;
-/// How long a leader may take to give its view away.
-const LEAVE_NS_MAX: u64 = 9 * MS;
+/// The time limit for a leadership transfer at shutdown.
+const SHUTDOWN_NS_MAX: u64 = 9 * MS;
 
 impl World {
-    /// Plans the first fault of each kind.
-    pub(super) fn plan_faults(&mut self) {
+    /// Schedules the first fault of each kind, and the end of all faults.
+    pub(super) fn schedule_faults(&mut self) {
         for fault in Fault::ALL {
-            self.plan_fault(fault);
+            self.schedule_fault(fault);
         }
-        let end = self.weather.storm_ns;
-        self.plan(end, Happening::Calm);
-        self.plan(end + SETTLE_NS, Happening::Deadline);
+        let end = self.profile.faults_ns;
+        self.schedule(end, SimEvent::EndFaults);
+        self.schedule(end + SETTLE_NS, SimEvent::Deadline);
     }
 
-    fn plan_fault(&mut self, fault: Fault) {
-        let every = match fault {
-            Fault::Partition => self.weather.partition_every_ns,
-            Fault::Clog => self.weather.clog_every_ns,
-            Fault::Kill => self.weather.kill_every_ns,
-            Fault::PowerLoss => self.weather.power_loss_every_ns,
-            Fault::Stop => self.weather.stop_every_ns,
-            Fault::Gone => self.weather.gone_every_ns,
-            Fault::Playback => self.weather.playback_every_ns,
-            Fault::Leave => self.weather.leave_every_ns,
-            Fault::Restore => self.weather.restore_every_ns,
-            Fault::Full => self.weather.full_every_ns,
-            Fault::Vote => self.weather.vote_every_ns,
+    fn schedule_fault(&mut self, fault: Fault) {
+        let mean_interval = match fault {
+            Fault::Partition => self.profile.partition_every_ns,
+            Fault::Clog => self.profile.clog_every_ns,
+            Fault::Kill => self.profile.kill_every_ns,
+            Fault::PowerLoss => self.profile.power_loss_every_ns,
+            Fault::Pause => self.profile.pause_every_ns,
+            Fault::HostLoss => self.profile.host_loss_every_ns,
+            Fault::Playback => self.profile.playback_every_ns,
+            Fault::Shutdown => self.profile.shutdown_every_ns,
+            Fault::Restore => self.profile.restore_every_ns,
+            Fault::DiskFull => self.profile.disk_full_every_ns,
+            Fault::VoterChange => self.profile.voter_change_every_ns,
         };
-        if every > 0 {
-            let at = self.after(every);
-            self.plan(at, Happening::Fault(fault));
+        if mean_interval > 0 {
+            let at = self.draw_time(mean_interval);
+            self.schedule(at, SimEvent::Fault(fault));
         }
     }
 
-    pub(super) fn fault(&mut self, fault: Fault) {
-        // Whoever plays back does not stop when nothing else goes wrong: C10 must hold all the same.
-        if self.calm && fault != Fault::Playback {
+    pub(super) fn inject_fault(&mut self, fault: Fault) {
+        // Replays continue after the other faults end, because C10 must hold despite them.
+        if self.faults_ended && fault != Fault::Playback {
             return;
         }
-        self.plan_fault(fault);
+        self.schedule_fault(fault);
         if self.idle_until().is_some() {
             return;
         }
-        let members = self.weather.members;
+        let members = self.profile.members;
         let node = self.rng.usize(0..members);
         let now = self.now;
         match fault {
@@ -65,145 +64,157 @@ impl World {
                 let to = self.rng.usize(0..members);
                 self.links[node][to].clogged_until = now + self.rng.u64(MS..40 * MS);
             }
-            Fault::Stop => {
+            Fault::Pause => {
                 let until = now + self.rng.u64(MS..40 * MS);
                 trace!(self, "r{node} is stopped until {:.3} ms", until as f64 / 1e6);
-                self.nodes[node].stopped_until = until;
+                self.nodes[node].paused_until = until;
             }
-            Fault::Kill | Fault::Full | Fault::Leave | Fault::Gone if !self.may_lose(node) => {}
+            Fault::Kill | Fault::DiskFull | Fault::Shutdown | Fault::HostLoss if !self.may_crash(node) => {}
             Fault::Kill => self.nodes[node].dies_in = Some(self.rng.u32(0..60)),
             Fault::PowerLoss
-                if node == 0 && self.weather.durability == Durability::Disk && self.rng.bool() =>
+                if node == 0 && self.profile.durability == Durability::Disk && self.rng.bool() =>
             {
                 for node in 0..members {
                     self.nodes[node].dies_in = Some(0);
-                    self.lost_power(node);
+                    self.cut_power(node);
                 }
             }
             Fault::PowerLoss => {
-                let forgets = self.weather.durability == Durability::Process;
-                if self.may_lose(node) && (!forgets || self.may_forget(node)) {
+                let loses_data = self.profile.durability == Durability::Process;
+                if self.may_crash(node) && (!loses_data || self.may_lose_data(node)) {
                     self.nodes[node].dies_in = Some(0);
-                    self.lost_power(node);
+                    self.cut_power(node);
                 }
             }
-            Fault::Playback => self.play_back(node),
-            Fault::Vote => self.wish(node),
-            Fault::Restore => self.copy_or_restore(node),
-            Fault::Full => {
-                // With its log on disk it ends at the next write.
+            Fault::Playback => self.replay_random_link(node),
+            Fault::VoterChange => self.toggle_voter(node),
+            Fault::Restore => self.back_up_or_restore(node),
+            Fault::DiskFull => {
+                // A replica with its log on disk exits at the next write.
                 let until = now + self.rng.u64(MS..100 * MS);
                 trace!(self, "the disk of r{node} is full until {:.3} ms", until as f64 / 1e6);
                 self.nodes[node].full_until = until;
             }
-            Fault::Leave => {
+            Fault::Shutdown => {
                 trace!(self, "r{node} is asked to leave");
-                self.nodes[node].leaves_by = Some(self.weather.time_of(node, now) + LEAVE_NS_MAX);
+                self.nodes[node].shutdown_deadline =
+                    Some(self.profile.local_time(node, now) + SHUTDOWN_NS_MAX);
             }
-            Fault::Gone => {
-                if self.may_do_without(node) {
-                    self.goes_for_good(node);
+            Fault::HostLoss => {
+                if self.may_lose_permanently(node) {
+                    self.lose_permanently(node);
                 }
             }
         }
     }
 
-    /// Makes a copy of a disk, or has the replica start from the one that there is. That it is noticed is promised only where all
-    /// others have met a life that the copy does not know of (D7).
-    fn copy_or_restore(&mut self, node: usize) {
-        // Nobody asks one without a vote what it forgot, until it may get one: then it would recover, whoever is lost at that moment.
-        if node >= self.weather.voters() && self.weather.vote_every_ns > 0 {
+    /// Backs up a disk, or restarts the replica from an existing backup. Rollback detection is guaranteed
+    /// only if all other members have seen a later incarnation than the backup's (D7).
+    fn back_up_or_restore(&mut self, node: usize) {
+        // A learner's rollback is detected only when it is promoted. It would then recover regardless of how
+        // many others are down.
+        if node >= self.profile.voters() && self.profile.voter_change_every_ns > 0 {
             return;
         }
         let machine = &self.nodes[node];
-        let (life, latest) = (ReplicaId(node as u8), machine.disk.incarnation);
-        let Some(copy) = &machine.copy else {
+        let (id, latest) = (ReplicaId(node as u8), machine.disk.incarnation);
+        let Some(copy) = &machine.backup else {
             let mut disk = machine.disk.clone();
             disk.crash(&mut self.rng);
-            // Once in a while the disk itself will be lost (D9).
+            // Sometimes simulate a lost disk instead (D9).
             if latest % 4 == 3 {
-                disk = Disk::of_replacement(latest);
+                disk = Disk::replacement(latest);
             }
             trace!(self, "a copy is made of the disk of r{node}");
-            self.nodes[node].copy = (latest > 0).then_some(Copied { disk, is_due: false });
+            self.nodes[node].backup = (latest > 0).then_some(DiskBackup { disk, is_due: false });
             return;
         };
         let others =
             self.nodes.iter().enumerate().filter(|(other, _)| *other != node).map(|(_, machine)| machine);
-        let all_know = others.filter(|m| m.fate == Fate::Returns).all(|m| m.disk.past.met(life) == latest);
+        let all_know = others
+            .filter(|m| m.restart == RestartMode::Normal)
+            .all(|m| m.disk.identity.peer_incarnation(id) == latest);
         if copy.disk.incarnation < latest
             && all_know
-            && machine.fate == Fate::Returns
-            && self.may_forget(node)
-            && self.may_lose(node)
+            && machine.restart == RestartMode::Normal
+            && self.may_lose_data(node)
+            && self.may_crash(node)
             && !self.revives_old_quorum(node, &copy.disk)
         {
             trace!(self, "r{node} will start from the copy");
             let machine = &mut self.nodes[node];
-            machine.copy.iter_mut().for_each(|copy| copy.is_due = true);
+            machine.backup.iter_mut().for_each(|copy| copy.is_due = true);
             machine.dies_in = Some(self.rng.u32(0..60));
         }
     }
 
-    /// Whether a quorum of the voters that `copy` knows would be rolled back at once. They would need nobody who remembers more (D7).
+    /// Returns whether restoring `backup` would roll back a quorum of the voters that it knows. They could
+    /// then proceed without a member that detects it (D7).
     fn revives_old_quorum(&self, node: usize, copy: &Disk) -> bool {
-        let old = copy.past.electorate().unwrap_or_else(|| Electorate::founders(self.weather.voters()));
+        let old = copy.identity.voters().unwrap_or_else(|| Voters::initial(self.profile.voters()));
         let is_rolled_back = |id: &ReplicaId| {
-            let is_due = self.nodes[id.index()].copy.as_ref().is_some_and(|copy| copy.is_due);
-            id.index() == node || is_due || !self.checker.is_whole(id.index())
+            let is_due = self.nodes[id.index()].backup.as_ref().is_some_and(|copy| copy.is_due);
+            id.index() == node || is_due || !self.checker.is_intact(id.index())
         };
-        !copy.past.forgot() && old.count(old.voters().iter().filter(is_rolled_back)) >= old.quorum()
+        !copy.identity.needs_recovery()
+            && old.count(old.voters().iter().filter(is_rolled_back)) >= old.quorum()
     }
 
-    /// A minority may be without its memory at a time, or without a part of it, or gone.
-    fn may_forget(&self, node: usize) -> bool {
+    /// Returns whether `node` may lose data. Only a minority may have lost data or be gone at a time.
+    fn may_lose_data(&self, node: usize) -> bool {
         let lost = |(other, machine): &(usize, &Machine)| {
-            let is_due = machine.copy.as_ref().is_some_and(|copy| copy.is_due);
+            let is_due = machine.backup.as_ref().is_some_and(|copy| copy.is_due);
             *other != node
                 && (is_due
                     || machine.lost_power
-                    || machine.fate != Fate::Returns
-                    || !self.checker.is_whole(*other))
+                    || machine.restart != RestartMode::Normal
+                    || !self.checker.is_intact(*other))
         };
         self.is_minority(node, lost)
     }
 
-    /// A minority may be away for ever, whatever the durability. A new group begins only with all of its members.
-    fn may_do_without(&self, node: usize) -> bool {
-        let has_begun = self.nodes.iter().any(|machine| machine.disk.state.is_some());
-        has_begun && self.nodes[node].fate == Fate::Returns && self.may_forget(node)
+    /// Returns whether `node` may be lost permanently. Bootstrapping needs all members, so it must have happened.
+    fn may_lose_permanently(&self, node: usize) -> bool {
+        let has_bootstrapped = self.nodes.iter().any(|machine| machine.disk.state.is_some());
+        has_bootstrapped && self.nodes[node].restart == RestartMode::Normal && self.may_lose_data(node)
     }
 
-    /// The machine is gone, or only what was in its data directory, or that is replaced by one of an earlier founding.
-    fn goes_for_good(&mut self, node: usize) {
+    /// Loses the host, wipes its data directory, or replaces that with one from an earlier bootstrap.
+    fn lose_permanently(&mut self, node: usize) {
         let others = self.nodes.iter().enumerate().filter(|(other, _)| *other != node);
-        let left: Vec<_> =
-            others.map(|(_, machine)| machine).filter(|machine| machine.fate == Fate::Returns).collect();
-        // Whoever never met the old memory cannot tell the new one from a first start (D6).
-        let all_know = left.iter().all(|m| m.disk.met.get(node).is_some_and(|met| *met != 0));
-        // Whoever has no number yet can be turned away by the other founding (D8).
-        let has_number = |disk: &Disk| disk.past.founding() != 0;
-        let all_have_numbers =
-            left.iter().all(|m| has_number(&m.disk) && m.copy.iter().all(|copy| has_number(&copy.disk)));
-        // A quorum of initial voters without a memory would found the group again, if it were told not to wait for the others.
-        let founders = self.weather.voters();
-        let begins = |machine: &&Machine| !matches!(machine.fate, Fate::Returns | Fate::Gone);
-        let begin = self.nodes[..founders].iter().filter(begins).count();
-        let is_minority = node >= founders || 2 * (begin + 1) < founders;
-        let fate = match self.rng.u8(0..4) {
-            _ if !is_minority => Fate::Gone,
-            0 | 1 if all_know => Fate::BeginsAnew { wiped: false },
-            2 if all_have_numbers => Fate::IsOfThePast { replaced: false },
-            _ => Fate::Gone,
+        let remaining: Vec<_> = others
+            .map(|(_, machine)| machine)
+            .filter(|machine| machine.restart == RestartMode::Normal)
+            .collect();
+        // A member that never saw the old storage ID cannot distinguish a wipe from a first start (D6).
+        let all_know = remaining
+            .iter()
+            .all(|m| m.disk.peer_storage_ids.get(node).is_some_and(|storage_id| *storage_id != 0));
+        // A member without a cluster ID could be rejected by the old cluster (D8).
+        let has_cluster_id = |disk: &Disk| disk.identity.cluster_id() != 0;
+        let all_have_cluster_ids = remaining
+            .iter()
+            .all(|m| has_cluster_id(&m.disk) && m.backup.iter().all(|copy| has_cluster_id(&copy.disk)));
+        // A quorum of wiped initial voters could bootstrap again, if configured not to wait for the others.
+        let initial_voters = self.profile.voters();
+        let is_wiped =
+            |machine: &&Machine| !matches!(machine.restart, RestartMode::Normal | RestartMode::Never);
+        let wiped_count = self.nodes[..initial_voters].iter().filter(is_wiped).count();
+        let is_minority = node >= initial_voters || 2 * (wiped_count + 1) < initial_voters;
+        let mode = match self.rng.u8(0..4) {
+            _ if !is_minority => RestartMode::Never,
+            0 | 1 if all_know => RestartMode::Wiped { wiped: false },
+            2 if all_have_cluster_ids => RestartMode::OldCluster { replaced: false },
+            _ => RestartMode::Never,
         };
-        trace!(self, "r{node} will be lost: {fate:?}");
-        self.nodes[node].fate = fate;
+        trace!(self, "r{node} will be lost: {mode:?}");
+        self.nodes[node].restart = mode;
         self.nodes[node].dies_in = Some(self.rng.u32(0..60));
     }
 
-    /// One link, all links of a machine, or the group in two; one way or both ways.
+    /// Cuts one link, isolates one host, or splits the group, in one or both directions.
     fn partition(&mut self, node: usize) {
-        let members = self.weather.members;
+        let members = self.profile.members;
         let until = self.now + self.rng.u64(MS..60 * MS);
         let (out, back) = [(true, false), (false, true), (true, true)][self.rng.usize(0..3)];
         let (side, others) = match self.rng.u8(0..3) {
@@ -218,56 +229,57 @@ impl World {
             for to in (0..members).filter(|to| is_in(others, *to) && !is_in(side, *to)) {
                 for (from, to) in [(from, to)].into_iter().filter(|_| out).chain(back.then_some((to, from))) {
                     self.links[from][to].blocked = true;
-                    self.plan(until, Happening::Mend { from, to });
+                    self.schedule(until, SimEvent::Heal { from, to });
                 }
             }
         }
     }
 
-    /// Whether durability promises that the group survives this loss too: in mode `memory` a minority may be
-    /// without its memory at a time (what was lost is lost until it has recovered), in mode `disk` all may be, and in mode
-    /// `process` all processes may die.
-    fn may_lose(&self, node: usize) -> bool {
+    /// Returns whether the durability mode guarantees that the group survives a crash of `node`. In `memory`
+    /// mode, only a minority may be down or recovering at a time. In the other modes, all processes may
+    /// crash.
+    fn may_crash(&self, node: usize) -> bool {
         let lost = |(other, machine): &(usize, &Machine)| {
-            let gone = machine.dies_in.is_some() || machine.leaves_by.is_some();
+            let gone = machine.dies_in.is_some() || machine.shutdown_deadline.is_some();
             let gone = gone || matches!(machine.process, Process::Dead);
-            let gone = gone || machine.doomed || machine.fate != Fate::Returns;
-            *other != node && (gone || !self.checker.is_whole(*other))
+            let gone = gone || machine.kill_pending || machine.restart != RestartMode::Normal;
+            *other != node && (gone || !self.checker.is_intact(*other))
         };
         !self.memory_only() || self.is_minority(node, lost)
     }
 
-    /// Whether the log is in memory only.
     pub(super) fn memory_only(&self) -> bool {
-        self.weather.durability == Durability::Memory
+        self.profile.durability == Durability::Memory
     }
 
-    /// The faults are over: all links work, all machines run that are still there.
-    pub(super) fn calm_down(&mut self) {
+    /// Ends the faults: heals all links and resumes all remaining hosts.
+    pub(super) fn end_faults(&mut self) {
         let now = self.now;
         trace!(self, "--- the faults are over");
-        self.calm = true;
-        self.weather.calm();
+        self.faults_ended = true;
+        self.profile.disable_faults();
         self.links.iter_mut().flatten().for_each(|link| (link.blocked, link.clogged_until) = (false, 0));
         for node in 0..self.nodes.len() {
             let machine = &mut self.nodes[node];
-            machine.stopped_until = 0;
+            machine.paused_until = 0;
             machine.full_until = 0;
-            machine.leaves_by = None;
-            if machine.dies_in.is_some_and(|left| left > 0) && machine.fate == Fate::Returns {
+            machine.shutdown_deadline = None;
+            if machine.dies_in.is_some_and(|remaining| remaining > 0)
+                && machine.restart == RestartMode::Normal
+            {
                 machine.dies_in = None;
             }
             self.wake(node, now);
         }
         self.clients.finish(LAST_REQUESTS);
         for client in 0..self.clients.len() {
-            self.plan(now + US, Happening::ClientTimer { client });
+            self.schedule(now + US, SimEvent::ClientTimer { client });
         }
     }
 
-    pub(super) fn too_late(&mut self) {
-        let stuck = self.settled().err().unwrap_or_default();
+    pub(super) fn on_deadline(&mut self) {
+        let stuck = self.check_converged().err().unwrap_or_default();
         let violation = super::check::Violation::new("C10", 0, format!("not settled in time: {stuck}"));
-        self.violate(Err(violation));
+        self.report(Err(violation));
     }
 }

@@ -7,18 +7,17 @@ use crate::wire::{codec, message::Packet, peer::PeerMessage};
 use electrode::model::frame::{self, Checksum};
 use electrode::{abi::Header, wire};
 
-/// A frame on its way.
 pub(super) type Frame = Arc<[u8]>;
 
-/// Everybody's hardware address: there is no switch in this world.
+/// The MAC address of every host. The simulated network routes by IP address only.
 pub(super) const MAC: frame::Mac = [2, 0, 0, 0, 0, 1];
 
-/// A frame with a datagram.
+/// Wraps a datagram in a frame.
 pub(super) fn build(from: SocketAddr, to: SocketAddr, datagram: &[u8]) -> Frame {
     frame::build([MAC; 2], from, to, datagram, Checksum::Full).into()
 }
 
-/// The datagram in a frame of this simulation: Ethernet, IPv4 without options, UDP.
+/// Returns the UDP payload. Simulated frames are always IPv4 without options.
 pub(super) fn datagram(frame: &[u8]) -> Option<&[u8]> {
     frame.get(42..)
 }

@@ -1,89 +1,88 @@
-//! The fast path over a modelled kernel: user space's side of the words in its memory, access by access as
-//! `electrode/src/backend/ebpf` does it. Between any two accesses the programs may run ([`effect`]), unless
-//! programs and calls are taken whole.
+//! The fast path over the kernel model. It accesses shared memory in the same order as
+//! `electrode/src/backend/ebpf`. In stepped mode, the programs may run between any two accesses ([`effect`]).
 
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::os::fd::BorrowedFd;
 
 use electrode::Result;
 use electrode::abi::{BUSY_SHIFT, Verdict};
-use electrode::answers::{Answer, Caller};
 use electrode::auth::Keys;
 use electrode::model::{Kernel, Slot};
-use electrode::simulation::{Answering, FastPath, Heard, Logged, Opening, RoundSlot, Wake};
+use electrode::read_cache::{CacheEntry, ClientHash};
+use electrode::simulation::{CacheTable, FastPath, LeaderProgress, Logged, Opening, RoundSlot, Wake};
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::words::{self, GateState, GateWord};
 
 use super::check::Violation;
 use super::effect::{Killed, effect};
+use super::fault_profile::US;
 use super::machine::Missed;
-use super::weather::US;
 use super::world::{Shared, lock};
 use crate::core::log::LogEntry;
 use crate::core::plant::Plant;
 
-/// Where carriers go: no machine has this address.
-pub(super) const CARRIER: SocketAddr =
+/// The destination of broadcast templates. No host has this address.
+pub(super) const TEMPLATE_ADDRESS: SocketAddr =
     SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::new(239, 192, 69, 67), 7000));
 
-/// What the kernel logged in `view` after `from` for a process that is gone; `None` if it does not continue there. As
-/// `electrode::kept::take` has it.
-pub(super) fn left_log(kernel: &Kernel, from: OpNumber, view: View) -> Option<Vec<LogEntry>> {
+/// Reads the pinned log of a dead process: the ops of `view` after `from`. Returns `None` if there is a gap.
+/// This mirrors the library's reader.
+pub(super) fn read_pinned_log(kernel: &Kernel, from: OpNumber, view: View) -> Option<Vec<LogEntry>> {
     let gate = kernel.gate();
-    let (mut left, mut at) = (Vec::new(), from);
+    let (mut entries, mut at) = (Vec::new(), from);
     while at < gate.op {
-        let Slot { epoch, view: of, first, last, payload, .. } = kernel.slot(at.next());
-        if at == from && View(*of) != view {
+        let Slot { epoch, view: slot_view, first, last, payload, .. } = kernel.slot(at.next());
+        if at == from && View(*slot_view) != view {
             break;
         }
         if *epoch != u64::from(gate.epoch.0) || *first != at.0 + 1 {
             return None;
         }
         let (first, last) = (OpNumber(*first), OpNumber(*last));
-        left.push(LogEntry { view, first, last, payload: payload.clone().into() });
+        entries.push(LogEntry { view, first, last, payload: payload.clone().into() });
         at = last;
     }
-    Some(left)
+    Some(entries)
 }
 
 pub(super) struct SimKernel {
     pub shared: Shared,
     pub node: usize,
     pub members: Vec<SocketAddr>,
-    /// Whether something may happen before each access; otherwise calls are whole.
+    /// Whether each access is a preemption point. Otherwise calls are atomic.
     pub stepped: bool,
 }
 
 impl SimKernel {
-    /// One access to kernel memory, after whatever happens before it.
-    fn at<T>(&self, what: &'static str, access: impl FnOnce(&mut Kernel) -> T) -> T {
+    /// Accesses kernel memory after a preemption point.
+    fn access_preemptibly<T>(&self, label: &'static str, access: impl FnOnce(&mut Kernel) -> T) -> T {
         if self.stepped {
-            effect(&self.shared, self.node, what);
+            effect(&self.shared, self.node, label);
         }
-        self.peek(access)
+        self.access(access)
     }
 
-    /// An access that nothing comes between.
-    fn peek<T>(&self, access: impl FnOnce(&mut Kernel) -> T) -> T {
+    /// Accesses kernel memory without a preemption point.
+    fn access<T>(&self, access: impl FnOnce(&mut Kernel) -> T) -> T {
         access(&mut lock(&self.shared).nodes[self.node].kernel)
     }
 
-    fn planted(&self, plant: Plant) -> bool {
-        lock(&self.shared).plants.has(plant)
+    fn has_bug(&self, bug: Plant) -> bool {
+        lock(&self.shared).bugs.has(bug)
     }
 
-    /// A broken promise of the fast path: the run is over.
-    fn broken(&self, checker: &'static str, what: String) -> ! {
+    /// Reports a violation and ends the run.
+    fn abort(&self, checker: &'static str, detail: String) -> ! {
         let mut world = lock(&self.shared);
-        world.violate(Err(Violation::new(checker, self.node, what)));
+        world.report(Err(Violation::new(checker, self.node, detail)));
         drop(world);
         std::panic::resume_unwind(Box::new(Killed))
     }
 
-    /// U1: until no program holds the log. What spins a millisecond waits for a grace period, and then nothing
-    /// is left of a stopped program but its busy bit.
+    /// U1: waits until no program is appending. The real backend spins for a millisecond and then waits for a
+    /// grace period, after which only an abandoned busy bit can remain.
     fn wait_for_writers(&self) {
-        if !self.peek(|kernel| kernel.gate().busy) {
+        if !self.access(|kernel| kernel.gate().busy) {
             return;
         }
         effect(&self.shared, self.node, "a busy log");
@@ -97,9 +96,9 @@ impl SimKernel {
     }
 
     fn write_config(&self, view: View, leader: ReplicaId) {
-        self.at("writing the view", |kernel| kernel.config.view = view.0);
-        self.at("writing the leader", |kernel| kernel.config.leader = leader.0.into());
-        self.at("writing the members", |kernel| kernel.config.members = self.members.clone());
+        self.access_preemptibly("writing the view", |kernel| kernel.config.view = view.0);
+        self.access_preemptibly("writing the leader", |kernel| kernel.config.leader = leader.0.into());
+        self.access_preemptibly("writing the members", |kernel| kernel.config.members = self.members.clone());
     }
 }
 
@@ -109,26 +108,26 @@ impl FastPath for SimKernel {
     }
 
     fn freeze(&mut self) -> Result<()> {
-        let was_frozen = self.at("freezing", |kernel| {
+        let was_frozen = self.access_preemptibly("freezing", |kernel| {
             let gate = kernel.gate();
             kernel.control.gate = GateWord { state: GateState::Frozen, ..gate }.pack();
             gate.state == GateState::Frozen
         });
         if self.stepped && !was_frozen {
-            lock(&self.shared).hold_cpus(self.node);
+            lock(&self.shared).prolong_stalls(self.node);
         }
         Ok(())
     }
 
     fn drain(&mut self, from: OpNumber, sink: &mut dyn FnMut(Logged<'_>)) -> OpNumber {
-        let gate = self.at("draining", |kernel| kernel.gate());
-        let incomplete = self.planted(Plant::P1);
+        let gate = self.access_preemptibly("draining", |kernel| kernel.gate());
+        let incomplete = self.has_bug(Plant::P1);
         let mut at = from;
         while at < gate.op {
-            let slot = self.peek(|kernel| kernel.slot(at.next()).clone());
+            let slot = self.access(|kernel| kernel.slot(at.next()).clone());
             let Slot { epoch, view, first, last, round_tag, leader_epoch, payload } = slot;
             if epoch != u64::from(gate.epoch.0) || first != at.0 + 1 || last < first {
-                self.broken(
+                self.abort(
                     "C6",
                     format!("op {} is below the tail ({gate:?}), its slot holds {first}..={last} of epoch {epoch}", at.0 + 1),
                 );
@@ -150,20 +149,20 @@ impl FastPath for SimKernel {
     }
 
     fn open(&mut self, opening: &Opening) -> Result<()> {
-        let frozen = self.at("opening", |kernel| kernel.gate());
+        let frozen = self.access_preemptibly("opening", |kernel| kernel.gate());
         if frozen.state != GateState::Frozen {
-            self.broken("C6", format!("the gate is opened over {frozen:?}"));
+            self.abort("C6", format!("the gate is opened over {frozen:?}"));
         }
-        if !self.planted(Plant::P12) {
+        if !self.has_bug(Plant::P12) {
             self.wait_for_writers();
         }
-        let frozen = self.peek(|kernel| kernel.gate());
+        let frozen = self.access(|kernel| kernel.gate());
         if frozen.busy {
             let mut world = lock(&self.shared);
             trace!(world, "r{} opens over a busy log", self.node);
         }
-        let untagged = self.planted(Plant::P13);
-        self.at("releasing all", |kernel| {
+        let untagged = self.has_bug(Plant::P13);
+        self.access_preemptibly("releasing all", |kernel| {
             kernel.control.released = opening.tail.0;
             kernel.control.commit = 0;
             kernel.control.durable = 0;
@@ -172,7 +171,7 @@ impl FastPath for SimKernel {
         });
         if opening.fresh {
             self.write_config(opening.view, opening.leader);
-            self.peek(|kernel| {
+            self.access(|kernel| {
                 if !untagged {
                     kernel.control.acked.fill(0);
                 }
@@ -182,27 +181,29 @@ impl FastPath for SimKernel {
             });
         }
         let open = GateWord { state: opening.state, busy: false, epoch: opening.epoch, op: opening.tail };
-        // U6: exactly the frozen word. A writer that was waited for is gone; with P12 it may still be there.
-        let opened = self.at("opening the gate", |kernel| {
+        // U6: the CAS expects exactly the frozen word. Only with P12 can a writer still be running.
+        let opened = self.access_preemptibly("opening the gate", |kernel| {
             let expected = if frozen.busy { kernel.gate() } else { frozen };
             kernel.swap_gate(expected, open)
         });
         if !opened {
-            self.broken("C6", format!("the frozen gate moved: {:?}", self.peek(|kernel| kernel.gate())));
+            self.abort("C6", format!("the frozen gate moved: {:?}", self.access(|kernel| kernel.gate())));
         }
         Ok(())
     }
 
     fn tail(&self) -> OpNumber {
-        self.peek(|kernel| kernel.gate().op)
+        self.access(|kernel| kernel.gate().op)
     }
 
     fn release(&mut self, op: OpNumber) {
-        self.at("releasing", |kernel| kernel.control.released = op.0);
+        self.access_preemptibly("releasing", |kernel| kernel.control.released = op.0);
     }
 
     fn durable(&mut self, epoch: Epoch, op: OpNumber) {
-        self.at("telling what is durable", |kernel| kernel.control.durable = words::tagged(epoch, op));
+        self.access_preemptibly("publishing the durable op", |kernel| {
+            kernel.control.durable = words::tagged(epoch, op)
+        });
     }
 
     fn renew_lease(&mut self) {}
@@ -210,11 +211,11 @@ impl FastPath for SimKernel {
     fn begin_round(&mut self, round: &RoundSlot) {
         *lock(&self.shared).nodes[self.node].missed_at(round.op) =
             Missed { op: round.op, view: round.view, peers: 0 };
-        // A8: three stores in any order, and nothing that tells a reader which of them belong together.
-        if !self.planted(Plant::A8) {
-            self.at("invalidating a round", |kernel| kernel.round_mut(round.op).vote = 0);
+        // A8 skips the invalidation, so a reader can see fields of different rounds.
+        if !self.has_bug(Plant::A8) {
+            self.access_preemptibly("invalidating a round", |kernel| kernel.round_mut(round.op).vote = 0);
         }
-        self.at("filling a round", |kernel| {
+        self.access_preemptibly("filling a round", |kernel| {
             let slot = kernel.round_mut(round.op);
             slot.op = round.op.0;
             slot.view = round.view.0;
@@ -222,19 +223,19 @@ impl FastPath for SimKernel {
             slot.voters = round.voters.mask();
             slot.threshold = round.threshold;
         });
-        self.at("publishing a round", |kernel| {
+        self.access_preemptibly("publishing a round", |kernel| {
             kernel.round_mut(round.op).vote = words::vote_word(round.epoch, round.op);
         });
     }
 
     fn acked(&self, epoch: Epoch, peer: ReplicaId) -> OpNumber {
         let (word, untagged) =
-            self.peek(|kernel| (kernel.control.acked[peer.index()], kernel.plants.untagged_maxima));
+            self.access(|kernel| (kernel.control.acked[peer.index()], kernel.plants.untagged_maxima));
         words::op_in_epoch(word, if untagged { Epoch(0) } else { epoch })
     }
 
     fn votes(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet {
-        let vote = self.peek(|kernel| kernel.round_mut(op).vote);
+        let vote = self.access(|kernel| kernel.round_mut(op).vote);
         if words::vote_is_for(vote, epoch, op) { words::voters_of(vote) } else { ReplicaSet::EMPTY }
     }
 
@@ -245,62 +246,62 @@ impl FastPath for SimKernel {
     }
 
     fn commit_seen(&self, epoch: Epoch) -> OpNumber {
-        words::op_in_epoch(self.peek(|kernel| kernel.control.commit), epoch)
+        words::op_in_epoch(self.access(|kernel| kernel.control.commit), epoch)
     }
 
     fn last_leader_ns(&self) -> u64 {
-        self.peek(|kernel| kernel.control.last_leader_ns)
+        self.access(|kernel| kernel.control.last_leader_ns)
     }
 
-    fn heard(&self, epoch: Epoch) -> Heard {
-        let (op, count) = self.peek(|kernel| (kernel.control.heard_op, kernel.control.heard_count));
-        Heard { op: words::op_in_epoch(op, epoch), count: words::op_in_epoch(count, epoch).0 }
+    fn leader_progress(&self, epoch: Epoch) -> LeaderProgress {
+        let (op, count) = self.access(|kernel| (kernel.control.heard_op, kernel.control.heard_count));
+        LeaderProgress { op: words::op_in_epoch(op, epoch), count: words::op_in_epoch(count, epoch).0 }
     }
 
-    fn restart_count(&mut self, epoch: Epoch, count: u64) {
-        self.at("restarting a count", |kernel| {
+    fn reset_commit_seq(&mut self, epoch: Epoch, count: u64) {
+        self.access_preemptibly("restarting a count", |kernel| {
             kernel.control.heard_count = words::tagged(epoch, OpNumber(count));
         });
     }
 
     fn expect_incarnation(&mut self, peer: ReplicaId, incarnation: u32) {
-        self.at("expecting a life", |kernel| {
+        self.access_preemptibly("setting a peer's incarnation", |kernel| {
             kernel.control.incarnation[peer.index()] = incarnation.into();
         });
     }
 
     fn move_member(&mut self, member: ReplicaId, to: SocketAddr) {
         self.members[member.index()] = to;
-        self.at("moving a member", |kernel| kernel.config.members[member.index()] = to);
+        self.access_preemptibly("moving a member", |kernel| kernel.config.members[member.index()] = to);
     }
 
     fn set_keys(&mut self, keys: &Keys) -> Result<()> {
         let slots = keys.slots();
-        self.at("invalidating keys", |kernel| {
+        self.access_preemptibly("invalidating keys", |kernel| {
             for (slot, new) in kernel.keys.iter_mut().zip(&slots) {
                 if slot != new {
                     *slot = None;
                 }
             }
         });
-        self.at("publishing keys", |kernel| kernel.keys = slots);
+        self.access_preemptibly("publishing keys", |kernel| kernel.keys = slots);
         Ok(())
     }
 
-    fn carrier(&self) -> Option<SocketAddr> {
-        Some(CARRIER)
+    fn template_addr(&self) -> Option<SocketAddr> {
+        Some(TEMPLATE_ADDRESS)
     }
 
     fn reached(&self, targets: ReplicaSet) -> ReplicaSet {
         targets
     }
 
-    fn carriers_met(&self) -> Option<u64> {
-        Some(lock(&self.shared).nodes[self.node].carriers)
+    fn templates_seen(&self) -> Option<u64> {
+        Some(lock(&self.shared).nodes[self.node].templates)
     }
 
     fn arm(&mut self, wake: Wake) {
-        self.at("arming", |kernel| {
+        self.access_preemptibly("arming", |kernel| {
             kernel.control.ring_at_op = wake.at_op.map_or(0, |op| op.0.max(1));
             kernel.control.ring_at_commit = wake.at_commit.map_or(0, |op| op.0.max(1));
             kernel.control.ring_on_quorum = wake.on_quorum.into();
@@ -315,47 +316,49 @@ impl FastPath for SimKernel {
         None
     }
 
-    fn answering(&mut self) -> Option<&mut dyn Answering> {
+    fn read_cache(&mut self) -> Option<&mut dyn CacheTable> {
         Some(self)
     }
 
     fn verdicts(&self) -> Result<Vec<(Verdict, u64)>> {
-        Ok(self.peek(|kernel| Verdict::ALL.iter().copied().zip(kernel.counters).collect()))
+        Ok(self.access(|kernel| Verdict::ALL.iter().copied().zip(kernel.counters).collect()))
     }
 }
 
-impl Answering for SimKernel {
-    fn places(&self) -> u32 {
-        self.peek(|kernel| kernel.params.answers)
+impl CacheTable for SimKernel {
+    fn slots(&self) -> u32 {
+        self.access(|kernel| kernel.params.answers)
     }
 
     fn seed(&self) -> u64 {
-        self.peek(|kernel| kernel.params.answer_seed)
+        self.access(|kernel| kernel.params.answer_seed)
     }
 
-    /// Whole: a program that meets half of an answer passes the question on.
-    fn write(&mut self, place: u32, answer: &Answer) {
-        self.at("writing an answer", |kernel| kernel.answers[place as usize] = Some(answer.clone()));
+    /// Modelled as atomic, because a program that sees a partial entry passes the query to user space.
+    fn write(&mut self, index: u32, entry: &CacheEntry) {
+        self.access_preemptibly("writing a cache entry", |kernel| {
+            kernel.answers[index as usize] = Some(entry.clone())
+        });
     }
 
-    fn clear(&mut self, place: u32) {
-        self.at("forgetting an answer", |kernel| kernel.answers[place as usize] = None);
+    fn clear(&mut self, index: u32) {
+        self.access_preemptibly("clearing a cache entry", |kernel| kernel.answers[index as usize] = None);
     }
 
-    fn take_used(&mut self, place: u32) -> bool {
-        self.peek(|kernel| std::mem::take(&mut kernel.answers_used[place as usize]))
+    fn take_used(&mut self, index: u32) -> bool {
+        self.access(|kernel| std::mem::take(&mut kernel.answers_used[index as usize]))
     }
 
     fn allow_until(&mut self, ns: u64) {
-        self.at("telling until when answers are right", |kernel| kernel.control.answer_until_ns = ns);
+        self.access_preemptibly("setting the cache's deadline", |kernel| kernel.control.answer_until_ns = ns);
     }
 
-    fn take_answered(&mut self) -> bool {
-        self.peek(|kernel| std::mem::take(&mut kernel.control.answered) != 0)
+    fn take_hit(&mut self) -> bool {
+        self.access(|kernel| std::mem::take(&mut kernel.control.answered) != 0)
     }
 
-    fn admit(&mut self, caller: Caller) {
-        self.at("knowing a caller", |kernel| {
+    fn admit(&mut self, caller: ClientHash) {
+        self.access_preemptibly("admitting a client", |kernel| {
             kernel.callers[caller.index(kernel.params.answers)] = caller.word(kernel.control.virtual_now_ns);
         });
     }

@@ -2,17 +2,17 @@
 
 use std::collections::VecDeque;
 
+use super::fault_profile::LinkModel;
 use super::frame::Frame;
-use super::weather::LinkModel;
 
 /// One direction between two members.
 #[derive(Clone, Default)]
 pub(super) struct LinkState {
     pub blocked: bool,
-    /// Nothing arrives before this; then all of it.
+    /// Frames are delayed until this time, and then arrive together.
     pub clogged_until: u64,
-    pub tape: Tape,
-    /// When it has sent all frames in its queue.
+    pub recording: Recording,
+    /// When the link will have sent all queued frames.
     busy_until: u64,
 }
 
@@ -30,27 +30,27 @@ impl LinkState {
     }
 }
 
-/// A frame, and the lives of its sender and receiver when it was sent.
+/// A frame, with the incarnations of its sender and receiver.
 #[derive(Clone)]
-pub(super) struct Kept {
-    pub lives: [u32; 2],
+pub(super) struct RecordedFrame {
+    pub incarnations: [u32; 2],
     pub frame: Frame,
 }
 
-/// What was said on one link, oldest first.
+/// The earliest and the latest frames of one link, oldest first.
 #[derive(Clone, Default)]
-pub(super) struct Tape {
-    pub first: Vec<Kept>,
-    pub last: VecDeque<Kept>,
+pub(super) struct Recording {
+    pub first: Vec<RecordedFrame>,
+    pub last: VecDeque<RecordedFrame>,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::simulate::weather::MS;
+    use crate::simulate::fault_profile::MS;
 
     #[test]
-    fn a_link_paces_a_burst_and_drops_its_tail() {
+    fn link_paces_burst_and_drops_tail() {
         let model = LinkModel { latency_ns: 15 * MS, bytes_per_second: 1_000_000, queue_bytes: 2000 };
         let mut links = vec![LinkState::default(); 4];
         let delays = [(1, 0), (1, 0), (1, 0), (2, 0), (1, MS), (1, 50 * MS)]

@@ -1,4 +1,4 @@
-//! One machine: the memory that kernel and process share, two CPUs, a socket, a process, a disk.
+//! A simulated host: shared kernel memory, two CPUs, a socket, a process and a disk.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -11,9 +11,9 @@ use electrode::words::mac_word;
 
 use super::bytecode::Object;
 use super::disk::Disk;
+use super::fault_profile::FaultProfile;
 use super::frame::Frame;
 use super::frame::MAC;
-use super::weather::Weather;
 use crate::config::{ClusterConfig, Durability};
 use crate::core::plant::{Plant, Plants};
 use crate::machine::StateMachine;
@@ -21,51 +21,49 @@ use crate::machine::StateMachine;
 pub(super) type Driver = crate::node::driver::Driver<Box<dyn StateMachine>>;
 pub(super) type Replica = crate::core::Replica<Box<dyn StateMachine>>;
 
-/// Answers that a leader's kernel can give by itself: fewer than there are questions.
-pub(super) const ANSWERS: u32 = 4;
+/// The size of the kernel read cache. It is small, to force evictions.
+pub(super) const READ_CACHE_ENTRIES: u32 = 4;
 
 /// One CPU that handles ingress.
 #[derive(Debug, Default)]
 pub(super) struct Cpu {
-    /// Frames that wait for it.
     pub queue: VecDeque<Frame>,
-    /// The program at work, and whether it has logged what it will acknowledge.
+    /// The running program.
     pub run: Option<Run>,
-    pub planned: bool,
-    /// It stands until then, whenever it was to go on.
-    pub held_until: u64,
+    pub is_stalled: bool,
+    /// The program stays stalled until this time, even if it was scheduled to resume earlier.
+    pub stalled_until: u64,
 }
 
 /// The process of a machine.
 pub(super) enum Process {
-    /// There is none.
     Dead,
-    /// It sleeps, or waits for its turn.
+    /// Between steps.
     Asleep(Box<Driver>),
-    /// It is in the middle of a step, maybe interrupted there.
+    /// Within a step, possibly preempted.
     Running,
 }
 
-/// What becomes of a replica once it has died.
+/// How a replica restarts after it has died.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
-    /// It comes back with what is on its disk.
-    Returns,
-    /// It never does: so it is, too, where the data directory is lost and nobody asks for a first life (D6).
-    Gone,
-    /// Its data directory is lost, and its operator asks for a first life whenever it is started.
-    BeginsAnew { wiped: bool },
-    /// It comes back with the data directory of another founding (D8).
-    IsOfThePast { replaced: bool },
+pub(super) enum RestartMode {
+    /// With its disk intact.
+    Normal,
+    /// It stays down. This also models a lost data directory without `--bootstrap` (D6).
+    Never,
+    /// With an empty data directory, and `--bootstrap` at every start.
+    Wiped { wiped: bool },
+    /// With the data directory of an earlier bootstrap (D8).
+    OldCluster { replaced: bool },
 }
 
-impl Fate {
-    pub(super) fn is_of_the_past(self) -> bool {
-        matches!(self, Self::IsOfThePast { .. })
+impl RestartMode {
+    pub(super) fn is_old_cluster(self) -> bool {
+        matches!(self, Self::OldCluster { .. })
     }
 }
 
-/// L7: what a broadcast round missed; the word beside a round that only egress writes.
+/// L7: the peers for which the egress program failed to clone a round's broadcast.
 #[derive(Copy, Clone, Debug, Default)]
 pub(super) struct Missed {
     pub op: OpNumber,
@@ -75,127 +73,125 @@ pub(super) struct Missed {
 
 /// An older copy of a disk.
 #[derive(Clone, Debug)]
-pub(super) struct Copied {
+pub(super) struct DiskBackup {
     pub disk: Disk,
-    /// It is put back when the replica starts next.
+    /// It is restored at the replica's next start.
     pub is_due: bool,
 }
 
-/// The cluster.toml of a member.
+/// The state of a member's cluster.toml.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub(super) enum File {
-    /// It names those who were there when the member came.
-    AsAtFirst,
-    /// The member has asked its operator for a newer one, in this life.
-    Doubted,
-    /// It names all.
-    Whole,
+pub(super) enum ConfigFile {
+    /// Lists the members that existed when this one joined.
+    Initial,
+    /// Unchanged, but this incarnation has asked the operator for an update.
+    UpdateRequested,
+    /// Lists all members.
+    Current,
 }
 
-/// One machine.
+/// A simulated host.
 pub(super) struct Machine {
     pub addr: SocketAddr,
-    /// Memory of the programs; where these are bytecode, a copy of it for those who check.
+    /// The programs' memory. With real bytecode, this is a copy for the checker.
     pub kernel: Kernel,
-    /// The programs of this life, where they are bytecode.
+    /// The loaded bytecode, if it is used.
     pub object: Option<Object>,
-    /// How often its memory went into the trace.
+    /// How many times the kernel memory has been traced.
     pub memory_traced: u32,
     pub cpus: [Cpu; 2],
-    /// Whether the programs are on their hooks.
+    /// Whether the programs are attached.
     pub attached: bool,
-    /// Programs of earlier lives that never left (only planted).
-    pub ghosts: Vec<Kernel>,
+    /// Programs of earlier incarnations that a planted bug has left attached.
+    pub leaked_programs: Vec<Kernel>,
     pub missed: Vec<Missed>,
-    pub carriers: u64,
-    /// What waits in the socket.
+    pub templates: u64,
+    /// The socket's receive queue.
     pub inbox: VecDeque<(Vec<u8>, SocketAddr)>,
     pub disk: Disk,
-    /// It takes nothing until then.
+    /// The disk rejects writes until this time.
     pub full_until: u64,
-    /// What a story adds to each sync of its log, or where it keeps none to each save of its view; and whether one is under way.
-    pub slower_ns: u64,
+    /// The delay that a scenario adds to each log sync or, in `new_kernel` mode, to each save of the view.
+    pub sync_delay_ns: u64,
     pub is_saving: bool,
-    /// A copy that somebody made of it.
-    pub copy: Option<Copied>,
-    /// The step of the key file that its process has read.
+    pub backup: Option<DiskBackup>,
+    /// The key rotation step that the process has loaded.
     pub key_step: u32,
-    /// What its cluster.toml knows of those who came by the log.
-    pub file: File,
+    pub config_file: ConfigFile,
     pub process: Process,
-    pub fate: Fate,
-    /// It lost its power since its process last ran: what was in files may be gone, and the kernel's log is.
+    pub restart: RestartMode,
+    /// The host lost power since the process last ran, which loses the kernel log and possibly unsynced files.
     pub lost_power: bool,
     /// The replica has reported that the group waits for the operator (D13).
     pub awaits_operator: bool,
-    /// Number of this life, 0 before the first.
-    pub life: u32,
-    /// The process shall die at this many more effects.
+    /// The current incarnation, or 0 before the first start.
+    pub incarnation: u32,
+    /// The number of side effects after which the process is killed.
     pub dies_in: Option<u32>,
-    /// It was asked to stop, and ends once another one leads, or then by its clock.
-    pub leaves_by: Option<u64>,
-    /// It was killed while it was interrupted.
-    pub doomed: bool,
-    /// It was stopped until then.
-    pub stopped_until: u64,
+    /// The deadline of a graceful shutdown, by the host's clock. The process exits earlier once it is not the leader.
+    pub shutdown_deadline: Option<u64>,
+    /// The process was killed while preempted.
+    pub kill_pending: bool,
+    /// The process is paused until this time.
+    pub paused_until: u64,
     /// Doorbells are armed.
     pub armed: bool,
-    /// One rang.
+    /// A doorbell has rung.
     pub rang: bool,
-    pub ticket: u64,
+    pub wake_generation: u64,
     pub wake_at: u64,
 }
 
 impl Machine {
-    pub(super) fn new(id: usize, config: &ClusterConfig, weather: &Weather) -> Self {
+    pub(super) fn new(id: usize, config: &ClusterConfig, profile: &FaultProfile) -> Self {
         Self {
             addr: config.replicas[id],
-            kernel: memory(id, config, weather, 0, Plants::NONE),
+            kernel: new_kernel(id, config, profile, 0, Plants::NONE),
             object: None,
             memory_traced: 0,
             cpus: Default::default(),
             attached: false,
-            ghosts: Vec::new(),
+            leaked_programs: Vec::new(),
             missed: vec![Missed::default(); config.quorum_window as usize],
-            carriers: 0,
+            templates: 0,
             inbox: VecDeque::new(),
             disk: Disk::default(),
-            copy: None,
+            backup: None,
             key_step: 0,
-            file: File::AsAtFirst,
+            config_file: ConfigFile::Initial,
             process: Process::Dead,
-            fate: Fate::Returns,
+            restart: RestartMode::Normal,
             lost_power: false,
             awaits_operator: false,
             full_until: 0,
-            slower_ns: 0,
+            sync_delay_ns: 0,
             is_saving: false,
-            life: 0,
+            incarnation: 0,
             dies_in: None,
-            leaves_by: None,
-            doomed: false,
-            stopped_until: 0,
+            shutdown_deadline: None,
+            kill_pending: false,
+            paused_until: 0,
             armed: false,
             rang: false,
-            ticket: 0,
+            wake_generation: 0,
             wake_at: u64::MAX,
         }
     }
 
-    /// Whether no program of this machine is at work or about to be.
-    pub(super) fn quiet(&self) -> bool {
+    /// Returns whether the programs are detached and have finished running.
+    pub(super) fn is_quiescent(&self) -> bool {
         !self.attached && self.cpus.iter().all(|cpu| cpu.run.is_none() && cpu.queue.is_empty())
     }
 
-    /// L7: a carrier meets the program that makes copies of it.
-    pub(super) fn meet_carrier(&mut self) {
+    /// L7: counts a broadcast template that reaches the egress program.
+    pub(super) fn count_template(&mut self) {
         match &self.object {
-            Some(object) => object.meet_carrier(),
-            None => self.carriers += 1,
+            Some(object) => object.count_template(),
+            None => self.templates += 1,
         }
     }
 
-    /// L7: the copy for `peer` does not leave.
+    /// L7: records that the clone for `peer` failed.
     pub(super) fn miss(&mut self, op: OpNumber, view: View, peer: usize) {
         if let Some(object) = &self.object {
             return object.miss(op, view, peer);
@@ -212,29 +208,29 @@ impl Machine {
     }
 }
 
-/// Fresh kernel memory for a life (D1).
-pub(super) fn memory(
+/// Creates fresh kernel memory for an incarnation (D1).
+pub(super) fn new_kernel(
     id: usize,
     config: &ClusterConfig,
-    weather: &Weather,
+    profile: &FaultProfile,
     incarnation: u32,
-    plants: Plants,
+    bugs: Plants,
 ) -> Kernel {
     let mut kernel = Kernel::new(Params {
-        config_hash: auth::config_hash(config.config_hash(), weather.authenticated),
+        config_hash: auth::config_hash(config.config_hash(), profile.authenticated),
         group: config.group,
         slots: config.log_slots,
-        slot_payload_bytes: weather.slot_bytes(id, incarnation) as u32,
+        slot_payload_bytes: profile.slot_bytes(id, incarnation) as u32,
         window: config.quorum_window,
         incarnation,
         own: config.replicas[id],
         me: ReplicaId(id as u8),
         offload_fast_ack: true,
         offload_quorum: true,
-        log_only: weather.durability == Durability::Disk,
+        log_only: profile.durability == Durability::Disk,
         lease_required: false,
-        authenticated: weather.authenticated,
-        answers: ANSWERS,
+        authenticated: profile.authenticated,
+        answers: READ_CACHE_ENTRIES,
         answer_seed: 0,
         partial_checksums: false,
         busy_tries: BUSY_TRIES.min(4),
@@ -243,18 +239,18 @@ pub(super) fn memory(
     kernel.config.members = config.replicas.clone();
     kernel.control.own_mac = mac_word(Some(MAC));
     kernel.plants = KernelPlants {
-        tag_unchecked: plants.has(Plant::K1),
-        publish_before_fill: plants.has(Plant::A1),
-        stale_scratch: plants.has(Plant::A2),
-        shared_scratch: plants.has(Plant::A3),
-        source_unchecked: plants.has(Plant::A7),
-        vote_by_or: plants.has(Plant::A8) || plants.has(Plant::P13),
-        untagged_maxima: plants.has(Plant::P13),
-        reuse_unreleased: plants.has(Plant::A11),
-        duplicate_unchecked: plants.has(Plant::P8),
-        torn_gate: plants.has(Plant::P8),
-        clock_unchecked: plants.has(Plant::P22),
-        durable_ignored: plants.has(Plant::P10),
+        tag_unchecked: bugs.has(Plant::K1),
+        publish_before_fill: bugs.has(Plant::A1),
+        stale_scratch: bugs.has(Plant::A2),
+        shared_scratch: bugs.has(Plant::A3),
+        source_unchecked: bugs.has(Plant::A7),
+        vote_by_or: bugs.has(Plant::A8) || bugs.has(Plant::P13),
+        untagged_maxima: bugs.has(Plant::P13),
+        reuse_unreleased: bugs.has(Plant::A11),
+        duplicate_unchecked: bugs.has(Plant::P8),
+        torn_gate: bugs.has(Plant::P8),
+        clock_unchecked: bugs.has(Plant::P22),
+        durable_ignored: bugs.has(Plant::P10),
     };
     kernel
 }

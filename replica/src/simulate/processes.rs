@@ -1,4 +1,4 @@
-//! Lives of a process: it starts, takes steps, is stopped, dies.
+//! Starts, steps and kills simulated replica processes.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -14,69 +14,72 @@ use super::check::{Violation, times};
 use super::disk::Disk;
 use super::effect::Killed;
 use super::encoder::SimEncoder;
+use super::fault_profile::{MS, PAYLOAD_BYTES, Timeouts, US};
 use super::kernel_path::SimKernel;
 use super::keys;
-use super::machine::{ANSWERS, Driver, Fate, File, Process, Replica, memory};
+use super::machine::{ConfigFile, Driver, Process, READ_CACHE_ENTRIES, Replica, RestartMode, new_kernel};
+use super::membership;
 use super::panics::panic_message;
 use super::storage::SimStorage;
 use super::transport::SimTransport;
-use super::votes;
 use super::watched_path::WatchedPath;
-use super::weather::{MS, PAYLOAD_BYTES, Times, US};
-use super::world::{Happening, Shared, World, lock};
+use super::world::{Shared, SimEvent, World, lock};
 use crate::config::Durability;
 use crate::core::batcher::Batching;
 use crate::core::identity::Entropy;
 use crate::core::plant::{Plant, Plants};
-use crate::core::{Action, Fatal, GateRole, Memory, News, ReplicaConfig, Warning};
+use crate::core::{Action, Fatal, GateRole, ReplicaConfig, ReplicaEvent, StoredState, Warning};
 use crate::node::driver::{DriverError, Observer};
 use crate::storage::StorageError;
 
-/// Shows the boundary of a replica to the checkers.
-struct Witnessed {
+/// Reports a replica's events and actions to the checker.
+struct CheckerObserver {
     shared: Shared,
     node: usize,
 }
 
-impl Observer for Witnessed {
+impl Observer for CheckerObserver {
     fn event(&mut self, event: &Event<'_>) {
         let mut world = lock(&self.shared);
         let World { checker, nodes, .. } = &mut *world;
         let gate = nodes[self.node].kernel.gate().state;
         let checked = match event {
             Event::Logged { first, last, payload, .. } => {
-                checker.logged(self.node, *first, *last, payload, gate)
+                checker.on_logged(self.node, *first, *last, payload, gate)
             }
-            Event::Quorum { last, .. } => checker.has_quorum(self.node, *last),
+            Event::Quorum { last, .. } => checker.on_quorum(self.node, *last),
             _ => Ok(()),
         };
-        world.violate(checked);
+        world.report(checked);
     }
 
     fn action(&mut self, action: &Action) {
         let mut world = lock(&self.shared);
-        // A leader counts on from what it heard last of a clock, with its own, which may be fast.
-        let true_time_ms = Clock::Virtual(world.clock()).unix_ms() + world.weather.gained_ms(world.now);
+        // A leader extrapolates clock reports with its own clock, which may run fast.
+        let true_time_ms = Clock::Virtual(world.clock()).unix_ms() + world.profile.gained_ms(world.now);
         let node = self.node;
         if let Action::OpenGate { role: GateRole::Lead, view, .. } = action {
-            let alone = leads_alone(&world, node, *view);
-            world.violate(alone);
+            let lease_check = check_no_older_lease(&world, node, *view);
+            world.report(lease_check);
         }
-        world.nodes[node].awaits_operator |= matches!(action, Action::Say(News::AwaitsOperator { .. }));
+        world.nodes[node].awaits_operator |=
+            matches!(action, Action::Say(ReplicaEvent::AwaitsOperator { .. }));
         let World { checker, nodes, .. } = &mut *world;
         let disk = &nodes[self.node].disk;
         let checked = match action {
             Action::Prepare { first, payload, .. } => checker
-                .prepared(self.node, *first, payload)
-                .and_then(|()| times::stamped(self.node, payload, true_time_ms)),
+                .on_prepare(self.node, *first, payload)
+                .and_then(|()| times::check_timestamp(self.node, payload, true_time_ms)),
             Action::InstallLog { keep, snapshot, entries, .. } => {
-                checker.installs(self.node, *keep, snapshot.as_ref().map(|(op, _)| *op), entries)
+                checker.on_install_log(self.node, *keep, snapshot.as_ref().map(|(op, _)| *op), entries)
             }
             Action::OpenGate { role, view, last_op, .. } => {
-                checker.opens(self.node, *role == GateRole::Lead, *view, *last_op, disk)
+                checker.on_open_gate(self.node, *role == GateRole::Lead, *view, *last_op, disk)
             }
-            Action::Send { message, .. } => checker.says(self.node, message, disk),
-            Action::Say(News::ResumesVoting { view, .. }) => checker.resumes(self.node, *view, disk),
+            Action::Send { message, .. } => checker.on_send(self.node, message, disk),
+            Action::Say(ReplicaEvent::ResumesVoting { view, .. }) => {
+                checker.on_resume_voting(self.node, *view, disk)
+            }
             Action::Warn(warning @ Warning::Diverged { .. }) => {
                 Err(Violation::new("C9", self.node, warning.to_string()))
             }
@@ -85,33 +88,33 @@ impl Observer for Witnessed {
         if !matches!(action, Action::Prepare { .. } | Action::Send { .. } | Action::Reply { .. }) {
             trace!(world, "r{node} {action:?}");
         }
-        world.violate(checked);
+        world.report(checked);
     }
 }
 
-/// C13, as a view begins.
-fn leads_alone(world: &World, node: usize, view: View) -> Result<(), Violation> {
+/// C13: when a view starts, no earlier leader still holds a lease.
+fn check_no_older_lease(world: &World, node: usize, view: View) -> Result<(), Violation> {
     for (other, machine) in world.nodes.iter().enumerate() {
-        // One that is in the middle of a step looks at the clock later.
+        // A process in the middle of a step reads the clock again before it serves a read.
         let Process::Asleep(driver) = &machine.process else { continue };
         let (before, until) = (driver.replica().view(), driver.replica().lease_until());
-        if before < view && until > world.weather.time_of(other, world.now) {
-            let what = format!(
-                "leads view {view}, and replica {other} reads by itself in view {before} until {until}"
+        if before < view && until > world.profile.local_time(other, world.now) {
+            let detail = format!(
+                "leads view {view}, and replica {other} holds a lease in view {before} until {until}"
             );
-            return Err(Violation::new("C13", node, what));
+            return Err(Violation::new("C13", node, detail));
         }
     }
     Ok(())
 }
 
-fn endpoint_plants(plants: Plants) -> EndpointPlants {
+fn endpoint_bugs(bugs: Plants) -> EndpointPlants {
     EndpointPlants {
-        append_beside_kernel: plants.has(Plant::A5),
-        single_vote_commits: plants.has(Plant::A6),
-        count_by_bits: plants.has(Plant::A8) || plants.has(Plant::P13),
-        no_scan: plants.has(Plant::A9),
-        same_epoch: plants.has(Plant::P2),
+        append_beside_kernel: bugs.has(Plant::A5),
+        single_vote_commits: bugs.has(Plant::A6),
+        count_by_bits: bugs.has(Plant::A8) || bugs.has(Plant::P13),
+        no_scan: bugs.has(Plant::A9),
+        same_epoch: bugs.has(Plant::P2),
     }
 }
 
@@ -120,19 +123,19 @@ impl World {
         let config = &self.config;
         let mut endpoint =
             EndpointConfig::new(config.replicas[..self.listed_by(node)].to_vec(), ReplicaId(node as u8));
-        endpoint.may_grow = self.weather.grows;
+        endpoint.may_grow = self.profile.grows;
         endpoint.group = config.group;
         endpoint.config_hash = config.config_hash();
-        endpoint.keys = self.weather.authenticated.then(|| keys::at_step(self.key_step));
+        endpoint.keys = self.profile.authenticated.then(|| keys::at_step(self.key_step));
         endpoint.incarnation = incarnation;
         endpoint.peer_incarnation = 0;
         endpoint.offloads = electrode::config::Offloads::ALL;
-        endpoint.answers = ANSWERS;
+        endpoint.answers = READ_CACHE_ENTRIES;
         endpoint.log_slots = config.log_slots;
         endpoint.payload_bytes_max = Some(PAYLOAD_BYTES[1]);
-        endpoint.slot_payload_bytes = Some(self.weather.slot_bytes(node, incarnation));
+        endpoint.slot_payload_bytes = Some(self.profile.slot_bytes(node, incarnation));
         endpoint.quorum_window = config.quorum_window;
-        if self.weather.durability == Durability::Disk {
+        if self.profile.durability == Durability::Disk {
             endpoint.acks = Acks::ByCaller;
         }
         endpoint
@@ -140,17 +143,18 @@ impl World {
 
     fn replica_config(&self, node: usize, incarnation: u32) -> ReplicaConfig {
         let hash = self.config.config_hash();
-        let mut replica = ReplicaConfig::new(ReplicaId(node as u8), self.weather.voters(), incarnation, hash);
-        replica.observers = self.listed_by(node) - self.weather.voters();
+        let mut replica = ReplicaConfig::new(ReplicaId(node as u8), self.profile.voters(), incarnation, hash);
+        replica.observers = self.listed_by(node) - self.profile.voters();
         (replica.kernel_answers, replica.takes_trains) = (true, true);
-        replica.follower_reads = self.weather.follower_reads;
+        replica.follower_reads = self.profile.follower_reads;
         replica.payload_bytes_max = self.config.payload_bytes_max as usize;
-        replica.jumbo_bytes_max = self.weather.slot_bytes(node, incarnation);
-        replica.batching = if self.weather.batch_one { Batching::One } else { Batching::Auto };
-        replica.pipeline_batches = self.weather.pipeline_batches;
+        replica.jumbo_bytes_max = self.profile.slot_bytes(node, incarnation);
+        replica.batching = if self.profile.batch_one { Batching::One } else { Batching::Auto };
+        replica.pipeline_batches = self.profile.pipeline_batches;
         replica.window_ops = u64::from(self.config.quorum_window) / 2;
         replica.client_sessions_max = super::workload::CLIENT_SESSIONS_MAX;
-        let Times { heartbeat_ns, resend_ns, leader_timeout_ns, view_change_timeout_ns } = self.weather.times;
+        let Timeouts { heartbeat_ns, resend_ns, leader_timeout_ns, view_change_timeout_ns } =
+            self.profile.timeouts;
         (replica.heartbeat_ns, replica.resend_ns) = (heartbeat_ns, resend_ns);
         (replica.leader_timeout_ns, replica.vow_ns, replica.vow_ns_max) =
             (leader_timeout_ns, leader_timeout_ns, leader_timeout_ns);
@@ -161,169 +165,170 @@ impl World {
         replica.formation_wait_ns = 20 * MS;
         replica.formation_timeout_ns = 100 * MS;
         replica.lost_after_ns = 2000 * MS;
-        // Each try takes virtual time.
+        // Each attempt already takes virtual time.
         replica.save_again_ns = 0;
         replica.clock_step_ns = 0;
-        replica.repair_ops = self.weather.repair_ops;
-        replica.log_bytes_max = self.weather.log_bytes_max;
-        replica.snapshot_bytes = self.weather.log_bytes_max as u64;
-        replica.durable = self.weather.durability != Durability::Memory;
+        replica.repair_ops = self.profile.repair_ops;
+        replica.log_bytes_max = self.profile.log_bytes_max;
+        replica.snapshot_bytes = self.profile.log_bytes_max as u64;
+        replica.durable = self.profile.durability != Durability::Memory;
         let disk = &self.nodes[node].disk;
-        replica.born = disk.born.unwrap_or(incarnation);
-        replica.met = disk.met.clone();
-        replica.past = disk.past.clone();
-        replica.begins_with_all = !self.nodes.iter().any(|machine| machine.fate.is_of_the_past());
-        replica.plants = self.plants;
+        replica.born = disk.storage_id.unwrap_or(incarnation);
+        replica.met = disk.peer_storage_ids.clone();
+        replica.past = disk.identity.clone();
+        replica.begins_with_all = !self.nodes.iter().any(|machine| machine.restart.is_old_cluster());
+        replica.plants = self.bugs;
         replica
     }
 
-    /// A process is gone; its programs follow when they have run out.
-    pub(super) fn died(&mut self, node: usize) {
-        let Self { nodes, rng, plants, .. } = self;
+    /// Cleans up after a dead process, and schedules the detachment of its programs and its restart.
+    pub(super) fn on_death(&mut self, node: usize) {
+        let Self { nodes, rng, bugs, .. } = self;
         nodes[node].disk.crash(rng);
-        if plants.has(Plant::P9) || plants.has(Plant::A17) {
-            let ghost = nodes[node].kernel.clone();
-            nodes[node].ghosts.push(ghost);
+        if bugs.has(Plant::P9) || bugs.has(Plant::A17) {
+            let leaked = nodes[node].kernel.clone();
+            nodes[node].leaked_programs.push(leaked);
             nodes[node].attached = false;
         }
         let machine = &mut self.nodes[node];
         machine.process = Process::Dead;
-        machine.doomed = false;
+        machine.kill_pending = false;
         machine.dies_in = None;
-        machine.leaves_by = None;
+        machine.shutdown_deadline = None;
         machine.armed = false;
         machine.wake_at = u64::MAX;
         machine.inbox.clear();
-        let life = machine.life;
+        let incarnation = machine.incarnation;
         trace!(self, "r{node} is dead");
         let detach = self.now + self.rng.u64(0..MS);
-        self.plan(detach, Happening::Detach { node, life });
-        if self.stage.is_some() {
-            // A story says when.
+        self.schedule(detach, SimEvent::Detach { node, incarnation });
+        if self.scenario.is_some() {
+            // Scenarios restart processes explicitly.
             return;
         }
-        if self.nodes[node].fate == Fate::Gone {
+        if self.nodes[node].restart == RestartMode::Never {
             return;
         }
-        let away = self.weather.away_ns_max;
-        // One that will be turned away is started again and again, but not at once.
-        let pause = if self.nodes[node].fate == Fate::Returns { 0 } else { 50 * MS };
-        let back = self.now + pause + self.rng.u64(US..away);
-        self.plan(back, Happening::Start { node });
+        let downtime_max = self.profile.downtime_ns_max;
+        // Slow down the restart loop of a member that its peers will reject.
+        let pause = if self.nodes[node].restart == RestartMode::Normal { 0 } else { 50 * MS };
+        let restart_at = self.now + pause + self.rng.u64(US..downtime_max);
+        self.schedule(restart_at, SimEvent::Start { node });
     }
 
-    /// A machine loses its power: everything but what is on disk is gone at once.
-    pub(super) fn lost_power(&mut self, node: usize) {
+    /// Cuts a host's power, which also stops its kernel programs at once.
+    pub(super) fn cut_power(&mut self, node: usize) {
         trace!(self, "r{node} loses power");
         let machine = &mut self.nodes[node];
         machine.attached = false;
-        machine.lost_power = self.weather.durability == Durability::Process;
-        machine.disk.lost_power = self.weather.durability == Durability::Disk;
+        machine.lost_power = self.profile.durability == Durability::Process;
+        machine.disk.lost_power = self.profile.durability == Durability::Disk;
         for cpu in &mut machine.cpus {
             cpu.queue.clear();
             cpu.run = None;
         }
         if matches!(machine.process, Process::Running) {
-            machine.doomed = true;
+            machine.kill_pending = true;
         }
     }
 }
 
-/// Begins the next life of a replica, once nothing of the last one is at work (D4).
+/// Starts a replica's next incarnation, once the programs of the previous one have finished (D4).
 #[cfg_attr(not(debug_assertions), inline)]
 pub(super) fn start(shared: &Shared, node: usize) {
     let mut world = lock(shared);
     if !matches!(world.nodes[node].process, Process::Dead) {
         return;
     }
-    if !world.nodes[node].quiet() {
+    if !world.nodes[node].is_quiescent() {
         let at = world.now + 100 * US;
-        return world.plan(at, Happening::Start { node });
+        return world.schedule(at, SimEvent::Start { node });
     }
-    let life = world.nodes[node].life + 1;
-    let incarnation = life;
-    trace!(world, "r{node} starts, life {life}");
-    let mut fresh = memory(node, &world.config, &world.weather, incarnation, world.plants);
-    let keeps_log = world.weather.durability == Durability::Process;
-    let (key_step, members) = (world.key_step, world.weather.members);
-    if world.weather.authenticated {
+    let start_count = world.nodes[node].incarnation + 1;
+    let incarnation = start_count;
+    trace!(world, "r{node} starts, incarnation {start_count}");
+    let mut fresh = new_kernel(node, &world.config, &world.profile, incarnation, world.bugs);
+    let pins_log = world.profile.durability == Durability::Process;
+    let (key_step, members) = (world.key_step, world.profile.members);
+    if world.profile.authenticated {
         fresh.keys = keys::at_step(key_step).slots();
     }
     let machine = &mut world.nodes[node];
     if let Some(object) = machine.object.take() {
         object.fetch(&mut machine.kernel);
     }
-    let left = std::mem::replace(&mut machine.kernel, fresh);
+    let old_kernel = std::mem::replace(&mut machine.kernel, fresh);
     machine.key_step = key_step;
-    machine.life = life;
+    machine.incarnation = start_count;
     machine.attached = true;
-    if machine.file == File::Doubted {
-        machine.file = File::AsAtFirst;
+    if machine.config_file == ConfigFile::UpdateRequested {
+        machine.config_file = ConfigFile::Initial;
     }
-    if machine.fate == (Fate::BeginsAnew { wiped: false }) {
-        machine.fate = Fate::BeginsAnew { wiped: true };
+    if machine.restart == (RestartMode::Wiped { wiped: false }) {
+        machine.restart = RestartMode::Wiped { wiped: true };
         machine.disk = Disk::default();
     }
-    if machine.fate == (Fate::IsOfThePast { replaced: false }) {
-        machine.fate = Fate::IsOfThePast { replaced: true };
-        machine.disk = Disk::of_the_past(node, members);
+    if machine.restart == (RestartMode::OldCluster { replaced: false }) {
+        machine.restart = RestartMode::OldCluster { replaced: true };
+        machine.disk = Disk::from_old_cluster(node, members);
     }
-    let restored = machine.copy.take_if(|copy| copy.is_due);
-    if let Some(copy) = &restored {
-        machine.disk = copy.disk.clone();
+    let restored = machine.backup.take_if(|backup| backup.is_due);
+    if let Some(backup) = &restored {
+        machine.disk = backup.disk.clone();
     }
-    if keeps_log {
-        world.take_kernel_log(node, &left);
+    if pins_log {
+        world.take_kernel_log(node, &old_kernel);
     }
     world.damage_tail(node);
-    let start_id = Rng::with_seed(world.seed << 24 | u64::from(life) << 8 | node as u64).u64(..);
+    let start_id = Rng::with_seed(world.seed << 24 | u64::from(start_count) << 8 | node as u64).u64(..);
     // In every fifth seed, the members move from the legacy handshake to the current one as they restart.
-    let is_legacy = world.seed % 5 == 4 && life as usize <= 2 * node && !world.has_bad_disk();
+    let is_legacy = world.seed % 5 == 4 && start_count as usize <= 2 * node && !world.has_bad_disk();
     let machine = &mut world.nodes[node];
-    machine.disk.begin_life(incarnation);
+    machine.disk.begin_incarnation(incarnation);
     if !is_legacy {
-        machine.disk.past.starts.begin(Entropy { unix_ms: 0, random: start_id });
+        machine.disk.identity.starts.record_start(Entropy { unix_ms: 0, random: start_id });
     }
-    machine.carriers = 0;
+    machine.templates = 0;
     machine.inbox.clear();
     machine.process = Process::Running;
-    let memory = world.remembered(node);
+    let memory = world.load_state(node);
     let World { checker, nodes, .. } = &mut *world;
-    // What the group ordered before it was founded again is forgotten, so that log is compared with nothing.
-    let is_of_the_past = nodes[node].fate.is_of_the_past();
-    let checked = checker.born(node, life, &nodes[node].disk, restored.is_some() || is_of_the_past);
-    if !is_of_the_past {
-        world.violate(checked);
+    // The checker has no record of the old cluster's log.
+    let is_old_cluster = nodes[node].restart.is_old_cluster();
+    let checked =
+        checker.on_start(node, start_count, &nodes[node].disk, restored.is_some() || is_old_cluster);
+    if !is_old_cluster {
+        world.report(checked);
     }
     let (endpoint, replica) =
         (world.endpoint_config(node, incarnation), world.replica_config(node, incarnation));
-    let (plants, log_slots) = (world.plants, world.config.log_slots);
-    let clock = match world.weather.wrong_clock {
+    let (bugs, log_slots) = (world.bugs, world.config.log_slots);
+    let clock = match world.profile.wrong_clock {
         Some((wrong, ahead_ms)) if wrong == node => Clock::Wrong { now: world.clock(), ahead_ms },
         _ => Clock::Virtual(world.clock()),
     };
-    let clock = Clock::Drifting { of: Box::new(clock), per_mille: world.weather.speed_of(node) };
+    let clock = Clock::Drifting { of: Box::new(clock), per_mille: world.profile.clock_rate(node) };
     let path = match fast_path(shared, &mut world, &endpoint) {
         Ok(path) => path,
         Err(error) => {
-            world.violate(Err(Violation::new("start", node, error.to_string())));
-            return world.died(node);
+            world.report(Err(Violation::new("start", node, error.to_string())));
+            return world.on_death(node);
         }
     };
-    let (machines, state_bytes_max) =
-        (world.clients.workload.machines(), world.clients.workload.state_bytes_max());
+    let (factory, state_bytes_max) =
+        (world.clients.workload.factory(), world.clients.workload.state_bytes_max());
     drop(world);
 
     let transport = SimTransport { shared: shared.clone(), node };
     let driver = catch_unwind(AssertUnwindSafe(|| {
         let mut endpoint =
-            Endpoint::open_simulated(endpoint, Box::new(transport), path, clock, endpoint_plants(plants))?;
-        if keeps_log {
-            endpoint.keep_log(Path::new("kept"))?;
+            Endpoint::open_simulated(endpoint, Box::new(transport), path, clock, endpoint_bugs(bugs))?;
+        if pins_log {
+            endpoint.pin_log(Path::new("pinned"))?;
         }
         let now = endpoint.now_ns();
-        let mut replica =
-            Replica::start_with(now, replica, memory, machines).expect("a sound configuration and memory");
+        let mut replica = Replica::start_with(now, replica, memory, factory)
+            .expect("the configuration and stored state are valid");
         replica.seed_address_validation(now);
         if let Some(bytes) = state_bytes_max {
             replica.set_state_bytes_max(bytes);
@@ -331,9 +336,9 @@ pub(super) fn start(shared: &Shared, node: usize) {
         let storage = SimStorage { shared: shared.clone(), node };
         let mut driver = Driver::new(endpoint, replica, Box::new(storage), log_slots)?;
         driver.encode_with(Box::new(SimEncoder::new(shared.clone())));
-        driver.observe(Box::new(Witnessed { shared: shared.clone(), node }));
+        driver.observe(Box::new(CheckerObserver { shared: shared.clone(), node }));
         let world = shared.clone();
-        driver.tell(move |notice| lock(&world).hear(node, notice));
+        driver.set_notice_callback(move |notice| lock(&world).on_notice(node, notice));
         Ok::<_, DriverError>(Box::new(driver))
     }));
     let mut world = lock(shared);
@@ -342,52 +347,52 @@ pub(super) fn start(shared: &Shared, node: usize) {
             world.nodes[node].process = Process::Asleep(driver);
             let now = world.now;
             world.wake(node, now);
-            world.play_to_newcomer(node);
+            world.replay_after_start(node);
         }
         Ok(Err(error)) => {
-            world.violate(Err(Violation::new("start", node, error.to_string())));
+            world.report(Err(Violation::new("start", node, error.to_string())));
         }
-        Err(payload) => world.unwound(node, payload),
+        Err(payload) => world.on_unwind(node, payload),
     }
 }
 
-/// The fast path of a new life, and where programs are bytecode, these.
+/// Creates the fast path of a new incarnation, and loads the bytecode if it is used.
 fn fast_path(
     shared: &Shared,
     world: &mut World,
     config: &EndpointConfig,
 ) -> electrode::Result<Box<dyn FastPath>> {
     let node = config.me.index();
-    let whole = world.programs != Programs::Stepped;
+    let is_atomic = world.programs != Programs::Stepped;
     let mut members = config.members.clone();
     if config.may_grow {
-        // As in the programs' table, where those that are not there yet are zeros.
+        // The programs' member table has zeros for members that have not joined.
         members.resize(electrode::abi::MEMBERS_MAX, ([0u8; 16], 0).into());
     }
     world.nodes[node].kernel.config.members.clone_from(&members);
     let inner: Box<dyn FastPath> = if world.programs == Programs::Bytecode {
-        let (object, path) = bytecode::load(world.seed, config, world.weather.time_of(node, world.now))?;
+        let (object, path) = bytecode::load(world.seed, config, world.profile.local_time(node, world.now))?;
         world.nodes[node].object = Some(object);
         path
     } else {
-        Box::new(SimKernel { shared: shared.clone(), node, members, stepped: !whole })
+        Box::new(SimKernel { shared: shared.clone(), node, members, stepped: !is_atomic })
     };
-    Ok(Box::new(WatchedPath { shared: shared.clone(), node, inner, whole }))
+    Ok(Box::new(WatchedPath { shared: shared.clone(), node, inner, is_atomic }))
 }
 
-/// The process takes one step of its driver and goes to sleep.
+/// Runs one driver step and schedules the next.
 #[cfg_attr(not(debug_assertions), inline)]
 pub(super) fn step(shared: &Shared, node: usize) {
-    let (mut driver, keys, leaves_by, wish, newcomers) = {
+    let (mut driver, keys, shutdown_deadline, change, learners) = {
         let mut world = lock(shared);
         let keys = world.unread_keys(node);
-        let (wish, newcomers) = (world.wished(), world.newcomers());
+        let (change, learners) = (world.pending_change(), world.new_learners());
         let machine = &mut world.nodes[node];
         let Process::Asleep(driver) = std::mem::replace(&mut machine.process, Process::Running) else {
             unreachable!("only sleepers are woken")
         };
         machine.wake_at = u64::MAX;
-        (driver, keys, machine.leaves_by, wish, newcomers)
+        (driver, keys, machine.shutdown_deadline, change, learners)
     };
     let stepped = catch_unwind(AssertUnwindSafe(|| {
         driver.endpoint_mut().disarm();
@@ -395,17 +400,18 @@ pub(super) fn step(shared: &Shared, node: usize) {
             driver.endpoint_mut().set_keys(&keys)?;
             lock(shared).nodes[node].key_step = step;
         }
-        let leaves = leaves_by.is_some_and(|at| driver.hand_over() || driver.endpoint_mut().now_ns() >= at);
-        if leaves {
+        let shuts_down = shutdown_deadline
+            .is_some_and(|at| driver.transfer_leadership() || driver.endpoint_mut().now_ns() >= at);
+        if shuts_down {
             lock(shared).nodes[node].dies_in = Some(0);
         }
-        let file = lock(shared).new_file(node, driver.replica().config().everybody());
+        let file = lock(shared).updated_config(node, driver.replica().config().member_count());
         if let Some(members) = file {
-            driver.locate(members)?;
+            driver.set_addresses(members)?;
         }
-        votes::bring(&mut driver, &newcomers);
-        if wish.is_some_and(|wish| wish.ask(&mut driver)) {
-            lock(shared).wish = None;
+        membership::add_next_learner(&mut driver, &learners);
+        if change.is_some_and(|change| change.submit(&mut driver)) {
+            lock(shared).requested_change = None;
         }
         let job = lock(shared).draw_job();
         let sleep = match job {
@@ -413,30 +419,30 @@ pub(super) fn step(shared: &Shared, node: usize) {
             None => driver.step()?,
         };
         driver.replica().check_invariants();
-        let sleeps = sleep.filter(|(_, patience)| driver.endpoint_mut().arm(*patience));
+        let sleeps = sleep.filter(|(_, policy)| driver.endpoint_mut().arm(*policy));
         Ok::<_, DriverError>(sleeps.map(|(timeout, _)| timeout.as_nanos() as u64))
     }));
     let mut world = lock(shared);
     match stepped {
         Ok(Ok(sleep)) => {
             if driver.has_acted() {
-                world.stepped(node, driver.replica());
+                world.after_step(node, driver.replica());
             }
             let machine = &mut world.nodes[node];
             machine.process = Process::Asleep(driver);
             let awake = machine.rang || !machine.inbox.is_empty();
             let pause = world.rng.u64(2 * US..20 * US);
-            let sleep = (sleep.unwrap_or(0) * 1000).div_ceil(world.weather.speed_of(node));
+            let sleep = (sleep.unwrap_or(0) * 1000).div_ceil(world.profile.clock_rate(node));
             let at = world.now + if awake { pause } else { sleep.max(pause) };
             world.wake(node, at);
         }
         Ok(Err(error)) => {
-            world.ended(node, &error);
+            world.on_exit(node, &error);
             drop(world);
             drop(driver);
         }
         Err(payload) => {
-            world.unwound(node, payload);
+            world.on_unwind(node, payload);
             drop(world);
             drop(driver);
         }
@@ -444,66 +450,68 @@ pub(super) fn step(shared: &Shared, node: usize) {
 }
 
 impl World {
-    /// The calls and the duration of a slow state machine's next job. Most jobs are short.
+    /// Draws the number of calls and the duration of a slow state machine's next job. Most jobs are short.
     fn draw_job(&mut self) -> Option<(u32, u64)> {
-        let ns = self.weather.job_ns_max? >> self.rng.u32(..12);
-        Some((self.rng.u32(1..8), if self.calm || self.rng.bool() { 0 } else { ns }))
+        let ns = self.profile.job_ns_max? >> self.rng.u32(..12);
+        Some((self.rng.u32(1..8), if self.faults_ended || self.rng.bool() { 0 } else { ns }))
     }
 
-    /// What the disk gives back to a new life.
-    fn remembered(&self, node: usize) -> Memory {
+    /// Returns the state that a new incarnation loads from disk.
+    fn load_state(&self, node: usize) -> StoredState {
         let memory_only = self.memory_only();
-        let forgets = self.plants.has(Plant::A17);
+        let ignores_disk = self.bugs.has(Plant::A17);
         let disk = &self.nodes[node].disk;
-        let Some((view, last_normal_view)) = disk.state.filter(|_| !forgets) else { return Memory::Nothing };
+        let Some((view, last_normal_view)) = disk.state.filter(|_| !ignores_disk) else {
+            return StoredState::Nothing;
+        };
         if memory_only {
-            return Memory::View { view, last_normal_view };
+            return StoredState::View { view, last_normal_view };
         }
         let (snapshot, log) = (disk.snapshot.clone(), disk.log.clone());
-        Memory::Log { view, last_normal_view, snapshot, log }
+        StoredState::Log { view, last_normal_view, snapshot, log }
     }
 
-    /// What a replica shows after each step.
-    fn stepped(&mut self, node: usize, replica: &Replica) {
+    /// Traces and checks a replica after a step.
+    fn after_step(&mut self, node: usize, replica: &Replica) {
         let commit = replica.commit();
         self.trace.mix(&[node as u64, commit.0, replica.applied().0]);
-        self.takes_for_committed(node, commit);
+        self.check_commit(node, commit);
     }
 
-    pub(super) fn takes_for_committed(&mut self, node: usize, op: OpNumber) {
+    pub(super) fn check_commit(&mut self, node: usize, op: OpNumber) {
         let durable = self.nodes[node].disk.durable;
-        let leads = self.checker.has_led(node).then_some(durable);
-        let checked = self.checker.commits(node, op, leads);
-        self.violate(checked);
+        let leader_durable = self.checker.has_led(node).then_some(durable);
+        let checked = self.checker.on_commit(node, op, leader_durable);
+        self.report(checked);
     }
 
-    /// A process ended by itself. Only one that began anew may (it was turned away, D6), and one of another founding (D8).
-    fn ended(&mut self, node: usize, error: &DriverError) {
-        let may_end = match error {
-            DriverError::Fatal(Fatal::TurnedAway { .. }) => self.nodes[node].fate != Fate::Returns,
-            // One that began anew may have joined that of the past.
+    /// Handles a driver error. It is a violation unless a wiped disk (D6), an old cluster's disk (D8) or a full disk explains it.
+    fn on_exit(&mut self, node: usize, error: &DriverError) {
+        let is_expected = match error {
+            DriverError::Fatal(Fatal::TurnedAway { .. }) => self.nodes[node].restart != RestartMode::Normal,
+            // A wiped member may have joined the old cluster.
             DriverError::Fatal(Fatal::OtherFounding { .. }) => {
-                let is_new = matches!(self.nodes[node].fate, Fate::BeginsAnew { .. });
-                let has_past = self.nodes.iter().any(|machine| machine.fate.is_of_the_past());
-                self.nodes[node].fate.is_of_the_past() || is_new && has_past
+                let is_new = matches!(self.nodes[node].restart, RestartMode::Wiped { .. });
+                let has_old_cluster = self.nodes.iter().any(|machine| machine.restart.is_old_cluster());
+                self.nodes[node].restart.is_old_cluster() || is_new && has_old_cluster
             }
-            // A log that could not be written is not written again (D5).
+            // A failed log write is never retried (D5).
             DriverError::Storage(StorageError::Io { .. }) => !self.memory_only(),
             _ => false,
         };
-        if !may_end {
-            self.violate(Err(Violation::new("stop", node, error.to_string())));
+        if !is_expected {
+            self.report(Err(Violation::new("stop", node, error.to_string())));
         }
         trace!(self, "r{node} stops: {error}");
-        self.died(node);
+        self.on_death(node);
     }
 
-    /// A process ended by unwinding: it was killed, or it panicked.
-    fn unwound(&mut self, node: usize, payload: Box<dyn std::any::Any + Send>) {
+    /// Handles a process that was killed or has panicked.
+    fn on_unwind(&mut self, node: usize, payload: Box<dyn std::any::Any + Send>) {
         if !payload.is::<Killed>() {
-            let what = panic_message(&*payload);
-            self.violate(Err(Violation::new("panic", node, what)));
+            let detail = panic_message(&*payload);
+            self.report(Err(Violation::new("panic", node, detail)));
         }
-        self.died(node);
+        self.on_death(node);
     }
 }

@@ -4,11 +4,11 @@ use electrode::abi::HEADER_BYTES;
 use electrode::model::frame;
 
 use super::clients::{Client, Clients};
+use super::fault_profile::{MS, US};
 use super::frame::{Frame, build, peer_message};
 use super::machine::Process;
-use super::weather::{MS, US};
-use super::workload::{Answer, Context, Workload};
-use super::world::{Happening, World};
+use super::workload::{Context, Response, Workload};
+use super::world::{SimEvent, World};
 use crate::client::session::{RequestError, Step};
 use crate::wire::peer::PeerMessage;
 
@@ -16,7 +16,7 @@ impl World {
     pub(super) fn workload(&mut self) -> (&mut dyn Workload, Context<'_>) {
         let ctx = Context {
             now: self.now,
-            calm: self.calm,
+            faults_ended: self.faults_ended,
             rng: &mut self.rng,
             log: self.checker.committed_ops(),
             command_bytes_max: self.clients.group.command_bytes_max(),
@@ -25,15 +25,15 @@ impl World {
         (&mut *self.clients.workload, ctx)
     }
 
-    /// A client's timer, or its first look.
+    /// Starts a client's next request, or fires its retry timer.
     pub(super) fn client_timer(&mut self, index: usize) {
         let now = self.clients.instant(self.now);
         if !self.clients.all[index].session.is_busy() {
-            if self.clients.all[index].left == 0 {
+            if self.clients.all[index].remaining == 0 {
                 return;
             }
             if let Some(until) = self.idle_until() {
-                return self.plan(until, Happening::ClientTimer { client: index });
+                return self.schedule(until, SimEvent::ClientTimer { client: index });
             }
             self.next_request(index);
             return;
@@ -42,25 +42,25 @@ impl World {
         let was_due = now >= all[index].session.resend_at();
         let step = all[index].session.on_time(group, now);
         if was_due && matches!(step, Step::Wait(_)) {
-            self.plan_client(index);
+            self.schedule_client(index);
         }
         self.client_step(index, step, None);
     }
 
     fn next_request(&mut self, index: usize) {
         let now = self.clients.instant(self.now);
-        let answered_op = self.clients.answered_op;
+        let observed_op = self.clients.observed_op;
         let (workload, ctx) = self.workload();
-        let (verb, command) = match workload.next_request(ctx, index) {
+        let (kind, command) = match workload.next_request(ctx, index) {
             Ok(request) => request,
-            Err(violation) => return self.violate(Err(violation)),
+            Err(violation) => return self.report(Err(violation)),
         };
         let client = &mut self.clients.all[index];
-        client.left = client.left.saturating_sub(1);
-        client.after = answered_op;
+        client.remaining = client.remaining.saturating_sub(1);
+        client.after = observed_op;
         client.command = command;
-        let reads_at = self.weather.follower_reads.then(|| self.rng.usize(0..self.weather.members));
-        client.session.begin_as(&self.clients.group.clone().reading_at(reads_at), verb, &client.command, now);
+        let reads_at = self.profile.follower_reads.then(|| self.rng.usize(0..self.profile.members));
+        client.session.begin_as(&self.clients.group.clone().reading_at(reads_at), kind, &client.command, now);
         client.record_request();
         self.client_send(index);
     }
@@ -71,86 +71,88 @@ impl World {
             self.clients.all[index].record_request();
         }
         let now = self.clients.instant(self.now);
-        let Client { addr, session, rows, .. } = &mut self.clients.all[index];
+        let Client { addr, session, read_batcher, .. } = &mut self.clients.all[index];
         let target = session.target();
         let (to, mut frames) = (self.config.replicas[target], Vec::new());
         for packet in session.packets() {
-            // Every other client asks in rows: the same twice, for it has one request at a time.
-            if index.is_multiple_of(2) || !(0..2).all(|_| rows.keep(target, &packet[HEADER_BYTES..], now)) {
+            // Odd clients batch their reads. They have one request at a time, so a batch holds it twice.
+            if index.is_multiple_of(2)
+                || !(0..2).all(|_| read_batcher.try_buffer(target, &packet[HEADER_BYTES..], now))
+            {
                 frames.push(build(*addr, to, packet));
             }
         }
-        rows.send(&self.clients.group, now, |_, row| frames.push(build(*addr, to, row)));
+        read_batcher.send(&self.clients.group, now, |_, batch| frames.push(build(*addr, to, batch)));
         for frame in frames {
             self.send_request(target, frame);
         }
-        self.plan_client(index);
+        self.schedule_client(index);
     }
 
-    fn plan_client(&mut self, index: usize) {
+    fn schedule_client(&mut self, index: usize) {
         let client = &self.clients.all[index];
         let at = client.session.resend_at().duration_since(self.clients.origin).as_nanos() as u64;
-        self.plan(at.max(self.now + US), Happening::ClientTimer { client: index });
+        self.schedule(at.max(self.now + US), SimEvent::ClientTimer { client: index });
     }
 
-    /// A frame reached a client.
-    pub(super) fn reach_client(&mut self, index: usize, bytes: &Frame) {
+    /// Delivers a frame to a client.
+    pub(super) fn deliver_to_client(&mut self, index: usize, bytes: &Frame) {
         let Ok(datagram) = frame::parse(bytes, self.clients.all[index].addr) else { return };
         let now = self.clients.instant(self.now);
         let Clients { group, all, .. } = &mut self.clients;
-        let Client { session, rows, command, after, .. } = &mut all[index];
-        let (mut happened, due) = (None, session.resend_at());
-        rows.receive(group, datagram.payload(bytes), now, |packet| {
+        let Client { session, read_batcher, command, after, .. } = &mut all[index];
+        let (mut outcome, due) = (None, session.resend_at());
+        read_batcher.receive(group, datagram.payload(bytes), now, |packet| {
             if !session.is_busy() {
                 return;
             }
             let (client, request) = (session.id(), session.request());
             let step = session.on_packet(group, packet, now);
-            let answer = (step == Step::Done).then(|| Answer {
+            let response = (step == Step::Done).then(|| Response {
                 client,
                 request,
                 command: command.clone(),
                 result: session.result(packet).to_vec(),
                 after: *after,
             });
-            happened = Some((step, answer));
+            outcome = Some((step, response));
         });
-        if let Some((step, answer)) = happened {
+        if let Some((step, response)) = outcome {
             if matches!(step, Step::Wait(until) if until != due) {
-                self.plan_client(index);
+                self.schedule_client(index);
             }
-            self.client_step(index, step, answer);
+            self.client_step(index, step, response);
         }
     }
 
-    fn client_step(&mut self, index: usize, step: Step, answer: Option<Answer>) {
+    fn client_step(&mut self, index: usize, step: Step, response: Option<Response>) {
         match step {
             Step::Send => self.client_send(index),
             Step::Wait(_) => {}
             Step::Done => {
-                let answer = answer.expect("a reply ends a request");
-                self.clients.answers += 1;
-                self.trace.mix(&[index as u64, answer.request, answer.after as u64]);
+                let response = response.expect("a reply ends a request");
+                self.clients.responses += 1;
+                self.trace.mix(&[index as u64, response.request, response.after as u64]);
                 let (workload, ctx) = self.workload();
-                match workload.answered(ctx, index, answer) {
-                    Ok(op) => self.clients.answered_op = self.clients.answered_op.max(op),
-                    Err(violation) => self.violate(Err(violation)),
+                match workload.on_response(ctx, index, response) {
+                    Ok(op) => self.clients.observed_op = self.clients.observed_op.max(op),
+                    Err(violation) => self.report(Err(violation)),
                 }
                 self.pause_client(index);
             }
             Step::Failed(error) => {
                 let (workload, ctx) = self.workload();
-                let checked = workload.failed(ctx, index, &error);
-                self.violate(checked);
+                let checked = workload.on_failure(ctx, index, &error);
+                self.report(checked);
                 if matches!(error.clone().into(), crate::WriteError::NotApplied(_)) {
                     self.on_not_applied(index);
                 }
                 if !matches!(error, RequestError::Full | RequestError::Refused) {
-                    let target = self.rng.usize(0..self.weather.members);
+                    let target = self.rng.usize(0..self.profile.members);
                     self.clients.all[index].session = self.clients.session(target);
                 }
-                // The request is made again as another one; while the faults are over it has to succeed.
-                self.clients.all[index].left = self.clients.all[index].left.saturating_add(1);
+                // A new request replaces the failed one. After the faults have ended, it must succeed.
+                self.clients.all[index].remaining = self.clients.all[index].remaining.saturating_add(1);
                 self.pause_client(index);
             }
         }
@@ -159,12 +161,12 @@ impl World {
     fn pause_client(&mut self, index: usize) {
         let at = self.now
             + if self.rng.u8(0..8) == 0 { self.rng.u64(0..5 * MS) } else { self.rng.u64(0..200 * US) };
-        self.plan(at, Happening::ClientTimer { client: index });
+        self.schedule(at, SimEvent::ClientTimer { client: index });
     }
 
-    /// The end of the current idle period, if there is one.
+    /// Returns the end of the current idle period, if there is one.
     pub(super) fn idle_until(&self) -> Option<u64> {
-        self.clients.workload.idle_until(self.now).filter(|_| !self.calm)
+        self.clients.workload.idle_until(self.now).filter(|_| !self.faults_ended)
     }
 
     /// Advances the workload's own schedule, which may stall the leader.
@@ -173,13 +175,13 @@ impl World {
         if let Some(until) = workload.tick(ctx) {
             for machine in &mut self.nodes {
                 if matches!(&machine.process, Process::Asleep(driver) if driver.replica().is_leading()) {
-                    machine.stopped_until = until;
+                    machine.paused_until = until;
                 }
             }
         }
     }
 
-    /// Whether this frame is a clock report that the network drops.
+    /// Returns whether this frame is a clock report that the network drops.
     pub(super) fn loses_clock_report(&self, frame: &[u8]) -> bool {
         self.clients.workload.loses_clock_reports(self.now)
             && matches!(peer_message(frame), Some(PeerMessage::Host { .. } | PeerMessage::Info(_)))

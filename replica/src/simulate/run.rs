@@ -1,4 +1,4 @@
-//! One seed from its first to its last event.
+//! Runs one seed to completion.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -8,26 +8,26 @@ use fastrand::Rng;
 
 use super::bytecode::Programs;
 use super::check::{Coverage, Violation};
-use super::machine::{Fate, Process};
-use super::panics::quietly;
-use super::pump::pump;
+use super::event_loop::run_until;
+use super::fault_profile::{FaultProfile, MS, US};
+use super::machine::{Process, RestartMode};
+use super::panics::capture_panics;
 use super::trace::Trace;
-use super::weather::{MS, US, Weather};
 use super::workload::Workload;
-use super::world::{Happening, Shared, World, lock};
+use super::world::{Shared, SimEvent, World, lock};
 use crate::config::Durability;
 use crate::core::plant::Plants;
 
-/// What a run is asked for.
+/// The options of a run.
 #[derive(Copy, Clone, Debug, Default)]
 pub struct Setting {
     /// Number of replicas; drawn by the seed if not given.
     pub replicas: Option<usize>,
     /// Durability; drawn by the seed if not given.
     pub durability: Option<Durability>,
-    /// Faults end after so many milliseconds of virtual time, or earlier if the seed says so.
+    /// The longest duration of the faults, in virtual milliseconds. The seed may draw a shorter one.
     pub storm_ms: Option<u64>,
-    /// Rules broken on purpose.
+    /// The planted bugs.
     pub plants: Plants,
     /// How kernel programs run.
     pub programs: Programs,
@@ -35,24 +35,24 @@ pub struct Setting {
     pub trace: bool,
 }
 
-/// What became of a run.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     /// The seed.
     pub seed: u64,
-    /// The rule that was broken, if one was.
+    /// The first violation, if any.
     pub violation: Option<Violation>,
-    /// Equal for equal runs.
+    /// A hash of the trace, which identical runs share.
     pub trace_hash: u64,
     /// Events in the trace.
     pub events: u64,
     /// Ops committed.
     pub ops: u64,
-    /// How often kernel programs came to each verdict.
+    /// The count of each verdict of the kernel programs.
     pub verdicts: BTreeMap<Verdict, u64>,
-    /// How much happened of what is seldom.
+    /// Counts of rare events.
     pub coverage: Coverage,
-    /// Requests answered.
+    /// Requests completed.
     pub answers: u64,
     /// Virtual time that passed, in nanoseconds.
     pub virtual_ns: u64,
@@ -62,29 +62,29 @@ pub struct Outcome {
 
 /// Runs a workload under a fault profile.
 #[cfg_attr(not(debug_assertions), inline)]
-pub fn run_in(
-    mut weather: Weather,
+pub fn run_workload(
+    mut profile: FaultProfile,
     rng: Rng,
     seed: u64,
     setting: &Setting,
     workload: Box<dyn Workload>,
 ) -> Outcome {
-    weather.storm_ns = setting.storm_ms.map_or(weather.storm_ns, |ms| weather.storm_ns.min(ms * MS));
+    profile.faults_ns = setting.storm_ms.map_or(profile.faults_ns, |ms| profile.faults_ns.min(ms * MS));
     let mut trace = Trace::new(setting.trace);
-    trace.line(0, || format!("seed {seed}: {weather:?}"));
-    let mut world = World::new(rng, weather, setting.plants, setting.programs, workload, trace, pump);
+    trace.line(0, || format!("seed {seed}: {profile:?}"));
+    let mut world = World::new(rng, profile, setting.plants, setting.programs, workload, trace, run_until);
     world.seed = seed;
     for node in 0..world.nodes.len() {
         let at = world.rng.u64(0..5 * MS);
-        world.plan(at, Happening::Start { node });
+        world.schedule(at, SimEvent::Start { node });
     }
     for client in 0..world.clients.len() {
         let at = world.rng.u64(US..20 * MS);
-        world.plan(at, Happening::ClientTimer { client });
+        world.schedule(at, SimEvent::ClientTimer { client });
     }
-    world.plan_faults();
+    world.schedule_faults();
     let shared: Shared = Arc::new(Mutex::new(world));
-    quietly(|| settle(&shared));
+    capture_panics(|| run_until_converged(&shared));
 
     let mut world = lock(&shared);
     if setting.programs != Programs::Stepped {
@@ -97,7 +97,7 @@ pub fn run_in(
     } else {
         let checked = clients.workload.finish(checker.committed_ops());
         let checked = world.check_not_applied().and(checked);
-        world.violate(checked);
+        world.report(checked);
     }
     let outcome = Outcome {
         seed,
@@ -107,7 +107,7 @@ pub fn run_in(
         ops: world.checker.committed_ops().len() as u64,
         verdicts: std::mem::take(&mut world.verdicts),
         coverage: world.checker.coverage,
-        answers: world.clients.answers,
+        answers: world.clients.responses,
         virtual_ns: world.now,
         lines: world.trace.take_lines(),
     };
@@ -116,17 +116,17 @@ pub fn run_in(
     outcome
 }
 
-/// Runs until everything has settled after the faults, or something is wrong.
+/// Runs until the group has converged after the faults, or an invariant is violated.
 #[cfg_attr(not(debug_assertions), inline)]
-fn settle(shared: &Shared) {
+fn run_until_converged(shared: &Shared) {
     loop {
         let until = lock(shared).now + MS;
-        pump(shared, until);
+        run_until(shared, until);
         let mut world = lock(shared);
-        world.change_keys();
+        world.rotate_keys();
         world.recover_if_asked();
         world.tick_workload();
-        if world.violation.is_some() || world.calm && world.settled().is_ok() {
+        if world.violation.is_some() || world.faults_ended && world.check_converged().is_ok() {
             world.done = true;
             return;
         }
@@ -134,15 +134,16 @@ fn settle(shared: &Shared) {
 }
 
 impl World {
-    /// C10: all clients are served and all replicas that are left have applied the same; otherwise what is missing.
-    pub(super) fn settled(&self) -> Result<(), String> {
+    /// C10: checks that all requests have completed and all remaining replicas have the same state.
+    pub(super) fn check_converged(&self) -> Result<(), String> {
         if !self.clients.done() {
             return Err(format!("clients wait for answers; {}", self.roles()));
         }
         let ops = self.checker.committed_ops().len() as u64;
         let mut digest = None;
-        let left = self.nodes.iter().enumerate().filter(|(_, machine)| machine.fate == Fate::Returns);
-        for (node, machine) in left {
+        let remaining =
+            self.nodes.iter().enumerate().filter(|(_, machine)| machine.restart == RestartMode::Normal);
+        for (node, machine) in remaining {
             let Process::Asleep(driver) = &machine.process else {
                 return Err(format!("replica {node} does not run"));
             };
@@ -160,12 +161,12 @@ impl World {
         Ok(())
     }
 
-    /// The drivers hold the world: taken out, or neither would ever go. Not to be dropped under the lock.
+    /// Removes the processes, to break the reference cycle between them and the world. Release the lock before dropping them.
     pub(super) fn take_processes(&mut self) -> Vec<Process> {
         self.nodes.iter_mut().map(|m| std::mem::replace(&mut m.process, Process::Dead)).collect()
     }
 
-    /// What each replica is, in a few words.
+    /// Summarises each replica's role and progress.
     fn roles(&self) -> String {
         let role = |(node, machine): (usize, &super::machine::Machine)| match &machine.process {
             Process::Asleep(driver) => {

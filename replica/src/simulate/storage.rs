@@ -7,13 +7,13 @@ use bytes::Bytes;
 use electrode::model::Kernel;
 use electrode::types::{OpNumber, ReplicaId, View};
 
-use super::disk::{Disk, Writing};
+use super::disk::{Disk, PendingSnapshot};
 use super::effect::{effect, pass_time};
-use super::kernel_path::left_log;
+use super::kernel_path::read_pinned_log;
 use super::machine::Process;
-use super::world::{Happening, Shared, World, lock};
+use super::world::{Shared, SimEvent, World, lock};
 use crate::core::identity::Coordinator;
-use crate::core::{LogState, Past, log::LogEntry, plant::Plant, snapshot::Snapshot};
+use crate::core::{LogState, ReplicaMeta, log::LogEntry, plant::Plant, snapshot::Snapshot};
 use crate::storage::{Durability, HistoryRecord, Progress, Storage, StorageError};
 use crate::wire::recovery::{Datagram, RecoveryRequest};
 
@@ -22,7 +22,7 @@ impl World {
     pub(super) fn damage_tail(&mut self, node: usize) {
         // Together with lost or restored directories, these faults would need an operator.
         let is_only_loss =
-            !self.calm && self.weather.gone_every_ns == 0 && self.weather.restore_every_ns == 0;
+            !self.faults_ended && self.profile.host_loss_every_ns == 0 && self.profile.restore_every_ns == 0;
         let has_bad_disk = node == 1 && self.has_bad_disk();
         let disk = &mut self.nodes[node].disk;
         if !std::mem::take(&mut disk.lost_power) || disk.state.is_none() || !is_only_loss {
@@ -31,24 +31,24 @@ impl World {
         match self.rng.u8(..4) {
             0 => return,
             1 | 2 if has_bad_disk && disk.log.len() > 1 => disk.tear(),
-            _ => disk.past.degrade_log(LogState::Uncertain),
+            _ => disk.identity.degrade_log(LogState::Uncertain),
         }
         let end = disk.end();
         trace!(self, "the log of r{node} is torn after op {end}");
     }
 
     pub(super) fn has_bad_disk(&self) -> bool {
-        let weather = &self.weather;
-        weather.durability == Durability::Disk
-            && weather.voters() >= 3
-            && [weather.vote_every_ns, weather.gone_every_ns, weather.restore_every_ns] == [0; 3]
+        let profile = &self.profile;
+        profile.durability == Durability::Disk
+            && profile.voters() >= 3
+            && [profile.voter_change_every_ns, profile.host_loss_every_ns, profile.restore_every_ns] == [0; 3]
     }
 
     /// The operator recovers the group if it waits for that after the faults, but only for a disk that did drop synced data.
     /// The checkers still require every committed op to survive.
     #[cfg_attr(not(debug_assertions), inline)]
     pub(super) fn recover_if_asked(&mut self) {
-        if !self.calm
+        if !self.faults_ended
             || !self.nodes.iter().any(|machine| machine.awaits_operator && machine.disk.has_lost_synced_data)
         {
             return;
@@ -69,42 +69,44 @@ impl World {
         }
     }
 
-    /// Durability `process`: a life begins with what the kernel logged for the one before; after a loss of power it knows that
-    /// something may be missing.
+    /// Durability `process`: appends the previous incarnation's pinned log. After a power loss, marks the log
+    /// as incomplete instead.
     pub(super) fn take_kernel_log(&mut self, node: usize, kernel: &Kernel) {
-        let Self { nodes, rng, plants, .. } = self;
+        let Self { nodes, rng, bugs, .. } = self;
         let machine = &mut nodes[node];
         let (disk, lost_power) = (&mut machine.disk, std::mem::take(&mut machine.lost_power));
         let Some((_, last_normal_view)) = disk.state else { return };
-        let left = if lost_power {
+        let entries = if lost_power {
             if rng.bool() {
-                // Some of the files cannot be read, and so none count.
+                // Some files are unreadable, so storage discards all of them.
                 disk.snapshot = None;
                 disk.log.clear();
             }
             disk.log.truncate(rng.usize(0..=disk.log.len()));
             None
-        } else if plants.has(Plant::P14) {
+        } else if bugs.has(Plant::P14) {
             Some(Vec::new())
         } else {
-            left_log(kernel, disk.end(), last_normal_view)
+            read_pinned_log(kernel, disk.end(), last_normal_view)
         };
-        match left {
-            Some(left) => disk.log.extend(left),
-            None => disk.past.lose_log(),
+        match entries {
+            Some(entries) => disk.log.extend(entries),
+            None => disk.identity.mark_log_incomplete(),
         }
         disk.durable = disk.end();
     }
 
-    /// A sync is over; the next one begins if more is queued.
-    pub(super) fn synced(&mut self, node: usize) {
+    /// Completes a sync, and starts the next one if more data is queued.
+    pub(super) fn on_synced(&mut self, node: usize) {
         let machine = &mut self.nodes[node];
         if let Some(op) = machine.disk.syncing.take() {
             machine.disk.durable = machine.disk.durable.max(op);
         }
-        match machine.disk.writing.take() {
-            Some(Writing::Encoded(op, bytes)) => machine.disk.put_snapshot(op, bytes),
-            Some(Writing::State(snapshot)) => machine.disk.put_snapshot(snapshot.op(), snapshot.encode()),
+        match machine.disk.pending_snapshot.take() {
+            Some(PendingSnapshot::Encoded(op, bytes)) => machine.disk.put_snapshot(op, bytes),
+            Some(PendingSnapshot::State(snapshot)) => {
+                machine.disk.put_snapshot(snapshot.op(), snapshot.encode())
+            }
             None => {}
         }
         self.begin_sync(node);
@@ -114,59 +116,60 @@ impl World {
 
     fn begin_sync(&mut self, node: usize) {
         let disk = &mut self.nodes[node].disk;
-        if disk.syncing.is_none() && (disk.end() > disk.durable || disk.writing.is_some()) {
+        if disk.syncing.is_none() && (disk.end() > disk.durable || disk.pending_snapshot.is_some()) {
             disk.syncing = Some(disk.end());
-            let life = self.nodes[node].life;
-            let at = self.now + self.nodes[node].slower_ns + self.rng.u64(1..=self.weather.fsync_ns_max);
-            self.plan(at, Happening::Synced { node, life });
+            let incarnation = self.nodes[node].incarnation;
+            let at = self.now + self.nodes[node].sync_delay_ns + self.rng.u64(1..=self.profile.fsync_ns_max);
+            self.schedule(at, SimEvent::Synced { node, incarnation });
         }
     }
 }
 
-/// Storage of one life.
+/// The storage of one incarnation.
 pub(super) struct SimStorage {
     pub shared: Shared,
     pub node: usize,
 }
 
 impl SimStorage {
-    /// A write that is on disk when this returns; the process may die before and after.
-    fn sync(&self, what: &'static str, write: impl FnOnce(&mut Disk)) -> Result<(), StorageError> {
-        effect(&self.shared, self.node, what);
-        let most = lock(&self.shared).weather.fsync_ns_max;
-        pass_time(&self.shared, self.node, most);
-        self.has_room(what)?;
+    /// Writes synchronously. The process may die before or after the write.
+    fn sync(&self, operation: &'static str, write: impl FnOnce(&mut Disk)) -> Result<(), StorageError> {
+        effect(&self.shared, self.node, operation);
+        let max_ns = lock(&self.shared).profile.fsync_ns_max;
+        pass_time(&self.shared, self.node, max_ns);
+        self.check_space(operation)?;
         write(&mut lock(&self.shared).nodes[self.node].disk);
-        effect(&self.shared, self.node, "a write that is done");
+        effect(&self.shared, self.node, "the end of a write");
         Ok(())
     }
 
-    /// A step takes no time here. But a replica without a log does nothing else until a full disk takes its view.
-    fn take_time(&self) {
+    /// Models a slow save in `memory` mode as a temporarily full disk. Steps take no virtual time, but the
+    /// replica does nothing else until its view is saved.
+    fn delay_save(&self) {
         let mut world = lock(&self.shared);
         let (now, waits) = (world.now, world.memory_only());
         let machine = &mut world.nodes[self.node];
-        if waits && machine.slower_ns > 0 && !std::mem::replace(&mut machine.is_saving, true) {
-            machine.full_until = now + machine.slower_ns;
+        if waits && machine.sync_delay_ns > 0 && !std::mem::replace(&mut machine.is_saving, true) {
+            machine.full_until = now + machine.sync_delay_ns;
         }
     }
 
-    fn has_room(&self, what: &'static str) -> Result<(), StorageError> {
+    fn check_space(&self, operation: &'static str) -> Result<(), StorageError> {
         let world = lock(&self.shared);
         if world.now >= world.nodes[self.node].full_until {
             return Ok(());
         }
         let source = Arc::new(std::io::ErrorKind::StorageFull.into());
-        Err(StorageError::Io { what, path: "disk".into(), source })
+        Err(StorageError::Io { what: operation, path: "disk".into(), source })
     }
 
-    fn begin_snapshot(&self, snapshot: Writing) -> Result<(), StorageError> {
+    fn begin_snapshot(&self, snapshot: PendingSnapshot) -> Result<(), StorageError> {
         effect(&self.shared, self.node, "storing a snapshot");
-        self.has_room("storing a snapshot")?;
+        self.check_space("storing a snapshot")?;
         let mut world = lock(&self.shared);
-        // It may outlive a process that has told nobody else of this commit.
-        world.takes_for_committed(self.node, snapshot.op());
-        world.nodes[self.node].disk.writing = Some(snapshot);
+        // The snapshot may outlive a process that never announced this commit.
+        world.check_commit(self.node, snapshot.op());
+        world.nodes[self.node].disk.pending_snapshot = Some(snapshot);
         world.begin_sync(self.node);
         Ok(())
     }
@@ -174,7 +177,7 @@ impl SimStorage {
 
 impl Storage for SimStorage {
     fn save_state(&mut self, view: View, last_normal_view: View) -> Result<(), StorageError> {
-        self.take_time();
+        self.delay_save();
         self.sync("saving the state", |disk| {
             disk.durable = disk.end();
             disk.state = Some((view, last_normal_view));
@@ -183,29 +186,29 @@ impl Storage for SimStorage {
         Ok(())
     }
 
-    fn save_member(&mut self, peer: ReplicaId, born: u32) -> Result<(), StorageError> {
-        self.sync("noting a member", |disk| {
-            disk.met.resize(disk.met.len().max(peer.index() + 1), 0);
-            disk.met[peer.index()] = born;
+    fn save_member(&mut self, peer: ReplicaId, storage_id: u32) -> Result<(), StorageError> {
+        self.sync("saving a peer's storage ID", |disk| {
+            disk.peer_storage_ids.resize(disk.peer_storage_ids.len().max(peer.index() + 1), 0);
+            disk.peer_storage_ids[peer.index()] = storage_id;
         })
     }
 
-    fn save_past(&mut self, past: &Past) -> Result<(), StorageError> {
-        self.sync("noting lives", |disk| {
-            disk.past.history = std::mem::replace(&mut disk.past, past.clone()).history
+    fn save_past(&mut self, identity: &ReplicaMeta) -> Result<(), StorageError> {
+        self.sync("saving the identity", |disk| {
+            disk.identity.history = std::mem::replace(&mut disk.identity, identity.clone()).history
         })
     }
 
     fn save_history(&mut self, record: &HistoryRecord, _: bool) {
-        *lock(&self.shared).nodes[self.node].disk.past.history = record.history.clone();
+        *lock(&self.shared).nodes[self.node].disk.identity.history = record.history.clone();
     }
 
     fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
         effect(&self.shared, self.node, "appending");
-        self.has_room("appending")?;
+        self.check_space("appending")?;
         let mut world = lock(&self.shared);
         world.nodes[self.node].disk.log.push(entry.clone());
-        if world.weather.durability == Durability::Disk {
+        if world.profile.durability == Durability::Disk {
             world.begin_sync(self.node);
         }
         Ok(())
@@ -238,20 +241,20 @@ impl Storage for SimStorage {
     }
 
     fn snapshot(&mut self, op: OpNumber, bytes: Bytes) -> Result<(), StorageError> {
-        self.begin_snapshot(Writing::Encoded(op, bytes))
+        self.begin_snapshot(PendingSnapshot::Encoded(op, bytes))
     }
 
-    /// Both ways are taken, each by some of the nodes.
+    /// Covers both paths: the driver encodes the snapshot on even nodes, and storage does on odd ones.
     fn write_snapshot(&mut self, snapshot: Box<Snapshot>) -> Result<Option<Box<Snapshot>>, StorageError> {
         if self.node.is_multiple_of(2) {
             return Ok(Some(snapshot));
         }
-        self.begin_snapshot(Writing::State(snapshot)).map(|()| None)
+        self.begin_snapshot(PendingSnapshot::State(snapshot)).map(|()| None)
     }
 
     fn poll(&mut self) -> Result<Progress, StorageError> {
         let mut world = lock(&self.shared);
-        let writes = world.weather.durability == Durability::Process;
+        let writes = world.profile.durability == Durability::Process;
         let disk = &mut world.nodes[self.node].disk;
         if writes {
             disk.durable = disk.end();

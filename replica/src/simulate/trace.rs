@@ -1,4 +1,4 @@
-//! What happened, as a hash always and as text on demand.
+//! The trace of a run, which is always hashed and optionally kept as text.
 
 use std::hash::Hasher;
 
@@ -23,19 +23,17 @@ impl Trace {
         }
     }
 
-    /// Adds a line, if lines are wanted.
+    /// Adds a line if the trace is kept as text.
     pub(super) fn line(&mut self, now: u64, text: impl FnOnce() -> String) {
         if let Some(lines) = &mut self.lines {
             lines.push(format!("{:>12.6} ms  {}", now as f64 / 1e6, text()));
         }
     }
 
-    /// Equal runs have equal hashes.
     pub(super) fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// How many events there were.
     pub(super) fn events(&self) -> u64 {
         self.events
     }
@@ -45,10 +43,10 @@ impl Trace {
     }
 }
 
-/// A hash that is the same everywhere and takes a word at a time: it goes over a few kilobytes with every packet.
-pub(super) struct Words(pub u64);
+/// A portable hasher that consumes a word at a time. It must be fast, because it hashes kilobytes per packet.
+pub(super) struct WordHasher(pub u64);
 
-impl Hasher for Words {
+impl Hasher for WordHasher {
     fn write(&mut self, bytes: &[u8]) {
         for chunk in bytes.chunks(8) {
             let mut word = [0; 8];

@@ -6,7 +6,7 @@ use electrode::simulation::Transport;
 
 use super::effect::effect;
 use super::frame::build;
-use super::kernel_path::CARRIER;
+use super::kernel_path::TEMPLATE_ADDRESS;
 use super::world::{Shared, lock};
 
 pub(super) struct SimTransport {
@@ -18,11 +18,11 @@ impl Transport for SimTransport {
     fn send(&mut self, to: SocketAddr, datagram: &[u8]) {
         effect(&self.shared, self.node, "a send");
         let mut world = lock(&self.shared);
-        if to == CARRIER {
-            return world.carrier(self.node, datagram);
+        if to == TEMPLATE_ADDRESS {
+            return world.broadcast(self.node, datagram);
         }
         let frame = build(world.nodes[self.node].addr, to, datagram);
-        world.leave(self.node, frame, true);
+        world.send_frame(self.node, frame, true);
     }
 
     fn receive(&mut self, buffer: &mut [u8]) -> Option<(usize, SocketAddr)> {

@@ -1,7 +1,7 @@
-//! The fast path as an endpoint is given it: whichever it is, checkers and trace see what passes through.
+//! Wraps a fast path, modelled or real, and reports its calls to the checker and the trace.
 //!
-//! Where programs run whole, so do the calls of the fast path: whatever happens to a process happens before a
-//! call, and what the call left in kernel memory goes into the trace.
+//! When programs run atomically, so do these calls. The process can then be preempted or killed only before a
+//! call, and kernel memory is traced after it.
 
 use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
@@ -9,7 +9,7 @@ use std::os::fd::BorrowedFd;
 use electrode::Result;
 use electrode::abi::Verdict;
 use electrode::auth::Keys;
-use electrode::simulation::{Answering, FastPath, Heard, Logged, Opening, RoundSlot, Wake};
+use electrode::simulation::{CacheTable, FastPath, LeaderProgress, Logged, Opening, RoundSlot, Wake};
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet};
 
 use super::effect::effect;
@@ -19,18 +19,18 @@ pub(super) struct WatchedPath {
     pub shared: Shared,
     pub node: usize,
     pub inner: Box<dyn FastPath>,
-    /// Whether its calls are whole: nothing happens within them.
-    pub whole: bool,
+    /// Whether calls are atomic.
+    pub is_atomic: bool,
 }
 
 impl WatchedPath {
-    /// One call that may change kernel memory.
-    fn call<T>(&mut self, what: &'static str, call: impl FnOnce(&mut dyn FastPath) -> T) -> T {
-        if self.whole {
-            effect(&self.shared, self.node, what);
+    /// Makes a call that may change kernel memory.
+    fn call<T>(&mut self, label: &'static str, call: impl FnOnce(&mut dyn FastPath) -> T) -> T {
+        if self.is_atomic {
+            effect(&self.shared, self.node, label);
         }
         let result = call(&mut *self.inner);
-        if self.whole {
+        if self.is_atomic {
             lock(&self.shared).trace_memory(self.node);
         }
         result
@@ -50,7 +50,7 @@ impl FastPath for WatchedPath {
         let (shared, node) = (self.shared.clone(), self.node);
         self.call("draining", |path| {
             path.drain(from, &mut |logged| {
-                lock(&shared).checker.drained(node, logged.last);
+                lock(&shared).checker.on_drained(node, logged.last);
                 sink(logged);
             })
         })
@@ -61,8 +61,8 @@ impl FastPath for WatchedPath {
         self.call("opening", |path| {
             {
                 let mut world = lock(&shared);
-                let checked = world.checker.opening(node, opening);
-                world.violate(checked);
+                let checked = world.checker.on_open_epoch(node, opening);
+                world.report(checked);
             }
             path.open(opening)?;
             let mut world = lock(&shared);
@@ -84,7 +84,7 @@ impl FastPath for WatchedPath {
     }
 
     fn durable(&mut self, epoch: Epoch, op: OpNumber) {
-        self.call("telling what is durable", |path| path.durable(epoch, op));
+        self.call("publishing the durable op", |path| path.durable(epoch, op));
     }
 
     fn renew_lease(&mut self) {
@@ -111,24 +111,24 @@ impl FastPath for WatchedPath {
         self.inner.commit_seen(epoch)
     }
 
-    fn heard(&self, epoch: Epoch) -> Heard {
-        self.inner.heard(epoch)
+    fn leader_progress(&self, epoch: Epoch) -> LeaderProgress {
+        self.inner.leader_progress(epoch)
     }
 
-    fn restart_count(&mut self, epoch: Epoch, count: u64) {
-        self.call("restarting the leader's count", |path| path.restart_count(epoch, count));
+    fn reset_commit_seq(&mut self, epoch: Epoch, count: u64) {
+        self.call("restarting the leader's count", |path| path.reset_commit_seq(epoch, count));
     }
 
     fn last_leader_ns(&self) -> u64 {
         self.inner.last_leader_ns()
     }
 
-    fn earlier_life_ends_ns(&self) -> u64 {
-        self.inner.earlier_life_ends_ns()
+    fn orphan_expiry_ns(&self) -> u64 {
+        self.inner.orphan_expiry_ns()
     }
 
     fn expect_incarnation(&mut self, peer: ReplicaId, incarnation: u32) {
-        self.call("expecting a life", |path| path.expect_incarnation(peer, incarnation));
+        self.call("setting a peer's incarnation", |path| path.expect_incarnation(peer, incarnation));
     }
 
     fn move_member(&mut self, member: ReplicaId, to: SocketAddr) {
@@ -138,16 +138,16 @@ impl FastPath for WatchedPath {
         }
     }
 
-    fn carrier(&self) -> Option<SocketAddr> {
-        self.inner.carrier()
+    fn template_addr(&self) -> Option<SocketAddr> {
+        self.inner.template_addr()
     }
 
     fn reached(&self, targets: ReplicaSet) -> ReplicaSet {
         self.inner.reached(targets)
     }
 
-    fn carriers_met(&self) -> Option<u64> {
-        self.inner.carriers_met()
+    fn templates_seen(&self) -> Option<u64> {
+        self.inner.templates_seen()
     }
 
     fn arm(&mut self, wake: Wake) {
@@ -170,11 +170,11 @@ impl FastPath for WatchedPath {
         self.inner.bell()
     }
 
-    fn answering(&mut self) -> Option<&mut dyn Answering> {
-        if self.whole {
-            effect(&self.shared, self.node, "looking after answers");
+    fn read_cache(&mut self) -> Option<&mut dyn CacheTable> {
+        if self.is_atomic {
+            effect(&self.shared, self.node, "updating the read cache");
         }
-        self.inner.answering()
+        self.inner.read_cache()
     }
 
     fn verdicts(&self) -> Result<Vec<(Verdict, u64)>> {

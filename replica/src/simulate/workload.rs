@@ -7,19 +7,19 @@ use fastrand::Rng;
 use super::check::{Checked, Committed, Violation};
 use super::trace::Trace;
 use crate::client::session::RequestError;
-use crate::machine::{Maker, StateMachine, Verb};
+use crate::machine::{Factory, RequestKind, StateMachine};
 
 /// The size of every client table.
 pub(crate) const CLIENT_SESSIONS_MAX: usize = 64;
 
-/// An answered request.
+/// A completed request and its result.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct Response {
     pub client: u64,
     pub request: u64,
     pub command: Vec<u8>,
     pub result: Vec<u8>,
-    /// An op that had been answered, or read, when this was asked: it can only come after it.
+    /// The highest op that any client had observed when the request started. The request must be linearized after it.
     pub after: usize,
 }
 
@@ -28,7 +28,7 @@ pub struct Context<'a> {
     /// Virtual time in nanoseconds.
     pub now: u64,
     /// The faults have ended.
-    pub calm: bool,
+    pub faults_ended: bool,
     pub rng: &'a mut Rng,
     /// The ops that are known to be committed. A response can arrive before its op is listed.
     pub log: &'a [Committed],
@@ -45,16 +45,21 @@ impl Context<'_> {
 
 /// A state machine, its requests, and the checks of its responses. Each client has one request in flight.
 pub trait Workload: Send {
-    fn machines(&self) -> Maker<Box<dyn StateMachine>>;
+    fn factory(&self) -> Factory<Box<dyn StateMachine>>;
 
-    /// The next request of a client, of at most [`Context::command_bytes_max`].
-    fn next_request(&mut self, ctx: Context<'_>, client: usize) -> Result<(Verb, Vec<u8>), Violation>;
+    /// Returns a client's next request, of at most [`Context::command_bytes_max`].
+    fn next_request(&mut self, ctx: Context<'_>, client: usize) -> Result<(RequestKind, Vec<u8>), Violation>;
 
-    /// Takes a response. Returns an op that later requests must follow ([`Answer::after`]), or 0.
-    fn answered(&mut self, ctx: Context<'_>, client: usize, answer: Answer) -> Result<usize, Violation>;
+    /// Takes a response. Returns an op that later requests must follow ([`Response::after`]), or 0.
+    fn on_response(
+        &mut self,
+        ctx: Context<'_>,
+        client: usize,
+        response: Response,
+    ) -> Result<usize, Violation>;
 
-    /// The client has given up its request.
-    fn failed(&mut self, ctx: Context<'_>, client: usize, error: &RequestError) -> Checked;
+    /// Handles a request that has failed.
+    fn on_failure(&mut self, ctx: Context<'_>, client: usize, error: &RequestError) -> Checked;
 
     /// Checks the history of a run that has converged.
     fn finish(&mut self, log: &[Committed]) -> Checked;
@@ -64,7 +69,7 @@ pub trait Workload: Send {
         violation
     }
 
-    /// What a replica must still do before the run has converged.
+    /// Describes what a replica must still do before the run has converged.
     fn pending_work(&self, _machine: &dyn StateMachine) -> Option<&'static str> {
         None
     }
@@ -78,12 +83,12 @@ pub trait Workload: Send {
         None
     }
 
-    /// The end of the current period without requests and new faults, if there is one.
+    /// Returns the end of the current period without requests and new faults, if there is one.
     fn idle_until(&self, _now: u64) -> Option<u64> {
         None
     }
 
-    /// Whether the network drops the members' clock reports.
+    /// Returns whether the network drops the members' clock reports.
     fn loses_clock_reports(&self, _now: u64) -> bool {
         false
     }

@@ -1,4 +1,4 @@
-//! Everything that is simulated, and the one queue that orders it.
+//! The state of a simulation, and its event queue.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -12,67 +12,67 @@ use fastrand::Rng;
 use super::bytecode::Programs;
 use super::check::{Checker, Violation};
 use super::clients::Clients;
+use super::fault_profile::FaultProfile;
 use super::frame::Frame;
 use super::links::LinkState;
 use super::machine::Machine;
-use super::stage::Stage;
+use super::scenario_state::ScenarioState;
 use super::trace::Trace;
-use super::weather::Weather;
 use super::workload::Workload;
 use crate::config::ClusterConfig;
 use crate::core::plant::Plants;
 
-/// The world as its parts share it. Nobody holds the lock while code of a replica runs.
+/// The shared world. The lock is never held while replica code runs.
 pub(super) type Shared = Arc<Mutex<World>>;
 
-/// Takes the lock. A process that dies unwinds, but never while it holds it.
+/// Locks the world. A killed process unwinds, but never while it holds the lock.
 pub(super) fn lock(shared: &Shared) -> MutexGuard<'_, World> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Something that happens at its time.
+/// A scheduled event.
 #[derive(Clone, Debug)]
-pub(super) enum Happening {
+pub(super) enum SimEvent {
     /// A frame reaches a machine.
     Arrive { node: usize, frame: Frame },
     /// A frame reaches a client.
     ToClient { client: usize, frame: Frame },
-    /// A CPU goes on.
+    /// A stalled CPU resumes.
     Cpu { node: usize, cpu: usize },
-    /// The process looks, unless it has been woken otherwise since.
-    Wake { node: usize, ticket: u64 },
+    /// A process wakes up, unless another wake-up has superseded this one.
+    Wake { node: usize, generation: u64 },
     /// A client's timer.
     ClientTimer { client: usize },
-    /// The programs of a dead process leave their hooks.
-    Detach { node: usize, life: u32 },
-    /// The next life begins, as soon as it can.
+    /// The programs of a dead process are detached.
+    Detach { node: usize, incarnation: u32 },
+    /// A process starts, as soon as the previous one's programs have finished.
     Start { node: usize },
-    /// A fault of this kind begins, and the next one of it is planned.
+    /// A fault is injected, and the next one of its kind is scheduled.
     Fault(Fault),
     /// A link works again.
-    Mend { from: usize, to: usize },
-    /// What was queued at the disk is on disk.
-    Synced { node: usize, life: u32 },
+    Heal { from: usize, to: usize },
+    /// A disk sync completes.
+    Synced { node: usize, incarnation: u32 },
     /// The faults are over.
-    Calm,
-    /// Too late: nothing moved any more.
+    EndFaults,
+    /// The time for convergence has run out.
     Deadline,
 }
 
-/// Faults that come by the clock.
+/// The kinds of scheduled faults.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     Partition,
     Clog,
     Kill,
     PowerLoss,
-    Stop,
-    Gone,
+    Pause,
+    HostLoss,
     Playback,
-    Leave,
+    Shutdown,
     Restore,
-    Full,
-    Vote,
+    DiskFull,
+    VoterChange,
 }
 
 impl Fault {
@@ -81,60 +81,59 @@ impl Fault {
         Self::Clog,
         Self::Kill,
         Self::PowerLoss,
-        Self::Stop,
-        Self::Gone,
+        Self::Pause,
+        Self::HostLoss,
         Self::Playback,
-        Self::Leave,
+        Self::Shutdown,
         Self::Restore,
-        Self::Full,
-        Self::Vote,
+        Self::DiskFull,
+        Self::VoterChange,
     ];
 }
 
-/// What somebody asks for, again and again.
+/// A membership change that the operator keeps requesting.
 #[derive(Copy, Clone, Debug)]
-pub(super) struct Wish {
+pub(super) struct RequestedChange {
     pub member: ReplicaId,
     pub votes: bool,
-    pub for_good: bool,
+    pub is_permanent: bool,
     pub until: u64,
 }
 
-/// All of it.
+/// The entire state of a simulation.
 pub(super) struct World {
     pub now: u64,
     pub seed: u64,
     clock: Arc<AtomicU64>,
     pub rng: Rng,
-    pub weather: Weather,
-    pub plants: Plants,
+    pub profile: FaultProfile,
+    pub bugs: Plants,
     pub programs: Programs,
     pub config: ClusterConfig,
     /// Ordered by time, then by sequence number.
-    queue: BTreeMap<(u64, u64), Happening>,
+    queue: BTreeMap<(u64, u64), SimEvent>,
     sequence: u64,
     pub nodes: Vec<Machine>,
     /// By sender, then by receiver.
     pub links: Vec<Vec<LinkState>>,
-    /// Frames that were seen on the wire lately, for those who forge and replay.
+    /// Recent frames, for replay and forgery.
     pub seen: VecDeque<(usize, Frame)>,
     pub clients: Clients,
     pub checker: Checker,
-    /// How often programs came to each verdict.
+    /// The count of each verdict.
     pub verdicts: BTreeMap<Verdict, u64>,
-    /// What a story does; none in a seed.
-    pub stage: Option<Stage>,
+    /// `None` in a run with random faults.
+    pub scenario: Option<ScenarioState>,
     pub trace: Trace,
-    /// Processes that are interrupted right now.
+    /// The number of processes that are currently preempted.
     pub interrupted: u32,
     /// The event loop, which an interrupted process re-enters until the given time.
     pub event_loop: fn(&Shared, u64),
-    /// Which step of changing its keys the group is at, and when the next one may begin.
+    /// The current step of the key rotation.
     pub key_step: u32,
     pub keys_change_at: u64,
-    /// Who is to vote, or not to.
-    pub wish: Option<Wish>,
-    pub calm: bool,
+    pub requested_change: Option<RequestedChange>,
+    pub faults_ended: bool,
     pub done: bool,
     pub violation: Option<Violation>,
 }
@@ -142,47 +141,47 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(
         mut rng: Rng,
-        weather: Weather,
-        plants: Plants,
+        profile: FaultProfile,
+        bugs: Plants,
         programs: Programs,
         workload: Box<dyn Workload>,
         trace: Trace,
         event_loop: fn(&Shared, u64),
     ) -> Self {
-        let config = cluster_config(&weather);
-        let nodes = (0..weather.members).map(|id| Machine::new(id, &config, &weather)).collect();
-        let clients = Clients::new(&weather, &config, &mut rng, workload);
+        let config = cluster_config(&profile);
+        let nodes = (0..profile.members).map(|id| Machine::new(id, &config, &profile)).collect();
+        let clients = Clients::new(&profile, &config, &mut rng, workload);
         Self {
             now: 0,
             seed: 0,
             clock: Arc::default(),
             rng,
-            links: vec![vec![LinkState::default(); weather.members]; weather.members],
-            checker: Checker::new(weather.members, weather.voters(), weather.durability),
+            links: vec![vec![LinkState::default(); profile.members]; profile.members],
+            checker: Checker::new(profile.members, profile.voters(), profile.durability),
             verdicts: BTreeMap::new(),
-            weather,
-            plants,
+            profile,
+            bugs,
             programs,
             config,
             queue: BTreeMap::new(),
             sequence: 0,
             nodes,
             seen: VecDeque::new(),
-            stage: None,
+            scenario: None,
             clients,
             trace,
             interrupted: 0,
             event_loop,
             key_step: 0,
             keys_change_at: 0,
-            wish: None,
-            calm: false,
+            requested_change: None,
+            faults_ended: false,
             done: false,
             violation: None,
         }
     }
 
-    /// The clock that endpoints read.
+    /// Returns the clock that endpoints read.
     pub(super) fn clock(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.clock)
     }
@@ -194,31 +193,31 @@ impl World {
         }
     }
 
-    pub(super) fn plan(&mut self, at: u64, what: Happening) {
+    pub(super) fn schedule(&mut self, at: u64, event: SimEvent) {
         self.sequence += 1;
-        self.queue.insert((at.max(self.now), self.sequence), what);
+        self.queue.insert((at.max(self.now), self.sequence), event);
     }
 
-    /// The next thing that happens up to `until`; time goes there.
-    pub(super) fn next(&mut self, until: u64) -> Option<Happening> {
-        let ((at, _), what) = self.queue.first_entry().filter(|next| next.key().0 <= until)?.remove_entry();
+    /// Takes the next event up to `until`, and advances the clock to it.
+    pub(super) fn next(&mut self, until: u64) -> Option<SimEvent> {
+        let ((at, _), event) = self.queue.first_entry().filter(|next| next.key().0 <= until)?.remove_entry();
         self.set_now(at);
-        Some(what)
+        Some(event)
     }
 
-    /// A time in the future, exponentially distributed around `mean`.
-    pub(super) fn after(&mut self, mean: u64) -> u64 {
+    /// Draws a future time, with an exponentially distributed delay.
+    pub(super) fn draw_time(&mut self, mean: u64) -> u64 {
         let uniform = (self.rng.u32(1..=1 << 20) as f64) / f64::from(1 << 20);
         self.now + ((-uniform.ln()) * mean as f64).min(mean as f64 * 8.0) as u64
     }
 
-    /// Whose machine has this address.
+    /// Returns the index of the host with this address.
     pub(super) fn node_at(&self, addr: SocketAddr) -> Option<usize> {
         self.config.replicas.iter().position(|member| *member == addr)
     }
 
-    /// Records a violation; the first one counts.
-    pub(super) fn violate(&mut self, violation: Result<(), Violation>) {
+    /// Records the result of a check. Only the first violation is kept.
+    pub(super) fn report(&mut self, violation: Result<(), Violation>) {
         if let Err(violation) = violation
             && self.violation.is_none()
         {
@@ -229,15 +228,15 @@ impl World {
 }
 
 /// A small group: slots and windows are used again and again.
-fn cluster_config(weather: &Weather) -> ClusterConfig {
-    let replicas = (1..=weather.members).map(|host| SocketAddr::from(([10, 0, 0, host as u8], 7000)));
+fn cluster_config(profile: &FaultProfile) -> ClusterConfig {
+    let replicas = (1..=profile.members).map(|host| SocketAddr::from(([10, 0, 0, host as u8], 7000)));
     let mut config = ClusterConfig::new(1, replicas.collect());
-    config.observers = weather.observers;
-    config.durability = weather.durability;
-    config.log_slots = weather.log_slots;
-    config.quorum_window = weather.quorum_window;
-    config.payload_bytes_max = super::weather::PAYLOAD_BYTES[0] as u32;
+    config.observers = profile.learners;
+    config.durability = profile.durability;
+    config.log_slots = profile.log_slots;
+    config.quorum_window = profile.quorum_window;
+    config.payload_bytes_max = super::fault_profile::PAYLOAD_BYTES[0] as u32;
     config.timeouts.client_retry_ms = 10;
-    config.timeouts.request_timeout_ms = weather.patience_ms;
+    config.timeouts.request_timeout_ms = profile.request_timeout_ms;
     config
 }

@@ -311,8 +311,8 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_hash_tables_does_not_count() {
-        let of = |items: Vec<u8>| {
+    fn hash_table_order_is_ignored() {
+        let digest_of = |items: Vec<u8>| {
             let set = || HashSet::from_iter(items.clone());
             digest(Tables(
                 items.iter().map(|key| (*key, set())).collect(),
@@ -321,8 +321,8 @@ mod tests {
                 set(),
             ))
         };
-        assert_eq!(of((0..50).collect()), of((0..50).rev().collect()));
-        assert_ne!(of((0..50).collect()), of((1..50).collect()));
+        assert_eq!(digest_of((0..50).collect()), digest_of((0..50).rev().collect()));
+        assert_ne!(digest_of((0..50).collect()), digest_of((1..50).collect()));
     }
 
     #[test]

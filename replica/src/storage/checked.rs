@@ -1,5 +1,5 @@
-//! Small JSON files that are believed whole or not at all: written whole, synced, renamed into place, with a checksum. A view
-//! with one digit wrong would let the replica vote twice.
+//! Small JSON files that are checksummed and replaced atomically. One wrong digit in a stored view could let
+//! a replica vote twice.
 
 use std::ops::RangeInclusive;
 
@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::StorageError;
-use super::files::{Files, read_if_there, write_whole};
+use super::files::{Files, read_if_exists, write_atomic};
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -19,10 +19,10 @@ struct Contents<T> {
 }
 
 fn checksum(state: &impl Serialize) -> u32 {
-    crc32c::crc32c(&serde_json::to_vec(state).expect("numbers and words"))
+    crc32c::crc32c(&serde_json::to_vec(state).expect("metadata serialises"))
 }
 
-/// What is in the file, if there is one.
+/// Reads and verifies a file. Returns `None` if it does not exist.
 pub(super) fn read<T>(files: &dyn Files, name: &str, schema: u32) -> Result<Option<T>, StorageError>
 where
     T: Serialize + DeserializeOwned,
@@ -30,7 +30,7 @@ where
     read_one_of(files, name, schema..=schema)
 }
 
-/// The same where there is more than one way to write it.
+/// Like [`read`], but accepts a range of schema versions.
 pub(super) fn read_one_of<T>(
     files: &dyn Files,
     name: &str,
@@ -39,7 +39,7 @@ pub(super) fn read_one_of<T>(
 where
     T: Serialize + DeserializeOwned,
 {
-    let Some(bytes) = read_if_there(files, name)? else { return Ok(None) };
+    let Some(bytes) = read_if_exists(files, name)? else { return Ok(None) };
     let damaged = |reason| StorageError::Damaged { path: files.path(name), offset: 0, reason };
     let contents: Contents<T> = serde_json::from_slice(&bytes).map_err(|e| damaged(e.to_string()))?;
     if !schemas.contains(&contents.schema) {
@@ -51,7 +51,7 @@ where
     Ok(Some(contents.state))
 }
 
-/// On disk when it returns.
+/// Replaces a file atomically and durably.
 pub(super) fn write<T: Serialize>(
     files: &dyn Files,
     name: &str,
@@ -59,6 +59,6 @@ pub(super) fn write<T: Serialize>(
     state: &T,
 ) -> Result<(), StorageError> {
     let contents = Contents { schema, crc32c: checksum(state), state };
-    let bytes = serde_json::to_vec_pretty(&contents).expect("numbers and words");
-    write_whole(files, name, &[&bytes]).map(drop)
+    let bytes = serde_json::to_vec_pretty(&contents).expect("metadata serialises");
+    write_atomic(files, name, &[&bytes]).map(drop)
 }

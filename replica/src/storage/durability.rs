@@ -1,25 +1,25 @@
-//! What an acknowledgement promises.
+//! The durability modes.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// What an acknowledgement promises (`paper-notes/rules.md`). A fast ack promises memory, not disk.
+/// The failures that an acknowledged write survives (`docs/durability.md`).
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
 pub enum Durability {
-    /// The paper's: an op survives the loss of up to f replicas, process or machine.
+    /// An op survives the crash of a minority of replicas, as in the paper.
     #[default]
     Memory,
     /// As `memory`, and a crashed process loses nothing. A power loss of all hosts loses at most the last `loss_window_ms`.
     Process,
-    /// Survives all machines at once.
+    /// An op survives a power loss of all hosts.
     Disk,
 }
 
 impl Durability {
-    /// The word in `cluster.toml` and on the command line.
+    /// Returns the mode's name in `cluster.toml` and on the command line.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Memory => "memory",

@@ -1,4 +1,4 @@
-//! Encoding snapshots away from the thread that commits.
+//! Encodes snapshots off the driver's thread.
 
 use bytes::Bytes;
 use electrode::types::OpNumber;
@@ -8,34 +8,34 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use crate::core::snapshot::{Snapshot, SnapshotStream};
-use crate::machine::message_of;
+use crate::machine::panic_message;
 use crate::platform::lower_thread_priority;
 
-/// Encodes snapshots while commits go on.
+/// Encodes snapshots in the background.
 pub trait Encoder: Send {
-    /// Begins to encode.
+    /// Starts to encode a snapshot into memory.
     fn encode(&mut self, snapshot: Box<Snapshot>);
 
-    /// A snapshot that is done, with its op.
+    /// Takes an encoded snapshot, with its op.
     fn take(&mut self) -> Option<(OpNumber, Bytes)>;
 
-    /// Begins to write one for somebody who reads it in parts.
+    /// Starts to encode a snapshot as a stream of chunks.
     fn write(&mut self, snapshot: Box<Snapshot>) {
         self.encode(snapshot);
     }
 
-    /// One that is being written, with its op.
+    /// Takes a stream that has started, with its op.
     fn take_stream(&mut self) -> Option<(OpNumber, SnapshotStream)> {
         None
     }
 
-    /// Why one was not done: it will never come.
+    /// Takes the reason why a snapshot has failed.
     fn failure(&mut self) -> Option<String> {
         None
     }
 }
 
-/// One thread each: there is seldom more than one.
+/// Spawns a thread per snapshot, as there is rarely more than one at a time.
 #[derive(Debug)]
 pub struct ThreadEncoder {
     done: Receiver<Done>,
@@ -60,7 +60,7 @@ impl Default for ThreadEncoder {
 }
 
 impl ThreadEncoder {
-    /// Does the work on a thread that leaves the CPU to all others. What it tells after the replica's end is heard by nobody.
+    /// Runs `work` on a low-priority thread. Its result is dropped if the replica has stopped.
     fn run(&self, work: impl FnOnce(&Sender<Done>) -> io::Result<()> + Send + 'static) {
         let sender = self.sender.clone();
         std::thread::spawn(move || {
@@ -68,13 +68,13 @@ impl ThreadEncoder {
             let failure = match catch_unwind(AssertUnwindSafe(|| work(&sender))) {
                 Ok(Ok(())) => return,
                 Ok(Err(error)) => error.to_string(),
-                Err(panic) => message_of(&*panic),
+                Err(panic) => panic_message(&*panic),
             };
             let _ = sender.send(Done::Failed(failure));
         });
     }
 
-    fn hear(&mut self) {
+    fn collect_results(&mut self) {
         for done in self.done.try_iter() {
             match done {
                 Done::Whole(op, bytes) => self.whole.push_back((op, bytes)),
@@ -95,16 +95,16 @@ impl Encoder for ThreadEncoder {
     }
 
     fn take(&mut self) -> Option<(OpNumber, Bytes)> {
-        self.hear();
+        self.collect_results();
         self.whole.pop_front()
     }
 
     fn write(&mut self, snapshot: Box<Snapshot>) {
         self.run(move |done| {
-            let begin = |stream| {
+            let on_start = |stream| {
                 let _ = done.send(Done::Stream(snapshot.op(), stream));
             };
-            snapshot.write(begin)
+            snapshot.write(on_start)
         });
     }
 
@@ -124,8 +124,8 @@ mod tests {
     use crate::machine::Image;
     use crate::test_store::Store;
 
-    /// What one that is written so comes to.
-    fn encoded(write: fn() -> std::io::Result<()>) -> Result<OpNumber, String> {
+    /// Encodes a snapshot whose image calls `write`.
+    fn encode_with(write: fn() -> std::io::Result<()>) -> Result<OpNumber, String> {
         let mut snapshot = Service::<Store>::new(8).snapshot(OpNumber(3));
         snapshot.image = Image::new(0, move |_| write());
         let mut encoder = ThreadEncoder::default();
@@ -140,12 +140,12 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_cannot_be_written_down_ends_nobody() {
-        assert_eq!(encoded(|| Ok(())), Ok(OpNumber(3)));
+    fn errors_and_panics_are_reported() {
+        assert_eq!(encode_with(|| Ok(())), Ok(OpNumber(3)));
         assert_eq!(
-            encoded(|| Err(std::io::Error::other("a map with odd keys"))),
+            encode_with(|| Err(std::io::Error::other("a map with odd keys"))),
             Err("a map with odd keys".into())
         );
-        assert_eq!(encoded(|| panic!("a lock is poisoned")), Err("a lock is poisoned".into()));
+        assert_eq!(encode_with(|| panic!("a lock is poisoned")), Err("a lock is poisoned".into()));
     }
 }

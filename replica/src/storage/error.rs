@@ -1,4 +1,4 @@
-//! Why a replica cannot start from its data directory, or cannot go on with it.
+//! The errors of a data directory.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,12 +7,12 @@ use std::sync::Arc;
 use crate::storage::Durability;
 use electrode::types::{OpNumber, ReplicaId};
 
-/// What is wrong with the storage. With durability `disk` all but [`StorageError::NotContiguous`] are final (D5): nothing is
-/// tried again, and a storage that has returned one returns it for ever.
+/// A storage failure. With durability `disk`, every error except [`StorageError::NotContiguous`] is
+/// permanent: all later calls return it too (D5).
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StorageError {
-    /// A file operation failed. After a failed fsync nobody knows what is on disk, so it is never repeated.
+    /// A file operation failed. It is never retried, because the contents of the disk are unknown after a failed fsync.
     #[error(
         "{what} {}: {source}; the replica stops because it cannot guarantee durability: is the directory \
          writable, is the disk full or failing?", path.display()
@@ -20,24 +20,24 @@ pub enum StorageError {
     Io {
         /// The operation.
         what: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The cause.
         source: Arc<io::Error>,
     },
-    /// A file stands where the directory should be.
+    /// The path, or one of its ancestors, is a file.
     #[error(
         "{} cannot be a data directory, because {} is a file: specify a directory or a path that does not \
          exist yet",
         path.display(), file.display()
     )]
     NoDirectory {
-        /// What was named.
+        /// The configured directory.
         path: PathBuf,
-        /// What is in its way.
+        /// The conflicting file.
         file: PathBuf,
     },
-    /// Another process has the directory.
+    /// Another process has locked the directory.
     #[error(
         "{} is in use by another process: two replicas must not share a data directory, and only \
          the directory of a stopped replica can be read", path.display()
@@ -46,7 +46,7 @@ pub enum StorageError {
         /// The directory.
         path: PathBuf,
     },
-    /// Nothing says who this replica was (D6).
+    /// The state file is missing, and this is neither a bootstrap nor a replacement (D6).
     #[error(
         "{} does not exist. If replica {id} has never run, bootstrap it. Otherwise \
          restore its data directory; if that is permanently lost, start it once as a replacement to fetch \
@@ -79,11 +79,11 @@ pub enum StorageError {
     /// The directory of another replica.
     #[error("{} belongs to replica {found}, but this is replica {expected}: check the ID and the data directory", path.display())]
     WrongReplica {
-        /// The file that says so.
+        /// The file with the mismatch.
         path: PathBuf,
-        /// Whose it is.
+        /// The replica that the file belongs to.
         found: ReplicaId,
-        /// Who asked.
+        /// The replica that tried to open it.
         expected: ReplicaId,
     },
     /// The directory of another group, or of this one with another configuration.
@@ -94,7 +94,7 @@ pub enum StorageError {
          directory aside, and bootstrap with an empty one", path.display()
     )]
     WrongConfig {
-        /// The file that says so.
+        /// The file with the mismatch.
         path: PathBuf,
         /// Hash in the file.
         found: u64,
@@ -107,17 +107,17 @@ pub enum StorageError {
          the original mode or another directory", path.display()
     )]
     WrongDurability {
-        /// The file that says so.
+        /// The file with the mismatch.
         path: PathBuf,
         /// Mode of the directory.
         found: Durability,
-        /// Mode that was asked for.
+        /// The configured mode.
         expected: Durability,
     },
-    /// A mode that this kind of directory cannot have.
+    /// The mode requires a directory on a real file system.
     #[error("durability {0} needs a directory on this host's file system")]
     Unsupported(Durability),
-    /// Bytes that were on disk are no longer what they were.
+    /// A file is corrupt.
     #[error(
         "{} is damaged at byte {offset} ({reason}). This replica may have lost acknowledged writes: move \
          its directory aside, and start it once as a replacement with an empty one", path.display()
@@ -125,12 +125,12 @@ pub enum StorageError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// Where in it.
+        /// The byte offset of the damage.
         offset: u64,
         /// What is wrong.
         reason: String,
     },
-    /// The caller's mistake; nothing was written, and the storage is as before.
+    /// A batch does not continue the log. Nothing was written, and the storage remains usable.
     #[error("batch {first}..={last} does not continue a stored log that ends at op {end}")]
     NotContiguous {
         /// First op of the batch.
@@ -150,13 +150,13 @@ pub enum StorageError {
         path: PathBuf,
         /// The machine that tried to use it.
         expected: String,
-        /// What shows that it belongs to another.
+        /// How the mismatch was detected.
         evidence: String,
     },
 }
 
 impl StorageError {
-    /// For `map_err`: `what` was tried on `path`.
+    /// Returns a `map_err` adapter for the operation `what` on `path`.
     pub(crate) fn io(what: &'static str, path: PathBuf) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { what, path, source: Arc::new(source) }
     }

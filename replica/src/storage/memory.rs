@@ -1,5 +1,4 @@
-//! Durability `memory`: nothing but the state file outlives the process. A replica that comes back has lost
-//! its log and asks the others for it (D4).
+//! The storage for durability `memory`, which persists only metadata. A restarted replica recovers its log from the others (D4).
 
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
@@ -10,16 +9,16 @@ use electrode::types::{OpNumber, ReplicaId, View};
 use super::disk;
 use super::files::Files;
 use super::state_file::{StateFile, host_entropy};
-use super::{Empty, Opened, Persisted, Progress, Storage, StorageError, past_file, spare};
-use crate::core::Past;
+use super::{IfEmpty, Opened, Persisted, Progress, Storage, StorageError, ballast, meta_file};
+use crate::core::ReplicaMeta;
 use crate::core::log::LogEntry;
 use crate::core::snapshot::Staging;
 use crate::storage::Durability;
 
-/// Keeps the state file, if there is a directory for it; log and snapshots stay in the replica's memory. What failed can be tried
-/// again: each time another file is written.
+/// Stores the metadata files if there is a directory, and discards the log and snapshots. A failed write can
+/// be retried, because each attempt writes a new file.
 pub struct MemoryStorage {
-    kept: Option<(Arc<dyn Files>, StateFile)>,
+    directory: Option<(Arc<dyn Files>, StateFile)>,
 }
 
 impl MemoryStorage {
@@ -27,63 +26,72 @@ impl MemoryStorage {
         files: Arc<dyn Files>,
         id: ReplicaId,
         config_hash: u64,
-        empty: Empty,
+        if_empty: IfEmpty,
     ) -> Result<Opened, StorageError> {
         let mode = Durability::Memory;
-        let found = StateFile::find(&*files, mode, id, config_hash, empty)?;
-        let past = past_file::read(&*files)?;
+        let found = StateFile::find(&*files, mode, id, config_hash, if_empty)?;
+        let meta = meta_file::read(&*files)?;
         if disk::has_log(&*files)? {
             return Err(StorageError::OrphanLog { path: files.path("") });
         }
-        let before = found.as_ref().map_or(0, |found| found.persisted().incarnation);
+        let last_incarnation = found.as_ref().map_or(0, |found| found.persisted().incarnation);
         let entropy = host_entropy();
-        let begin =
-            || StateFile::begin_life(&*files, mode, id, config_hash, found.clone(), empty, (&past, entropy));
-        let (state, first_life) = spare::write(&*files, begin)?;
+        let start = || {
+            StateFile::begin_incarnation(
+                &*files,
+                mode,
+                id,
+                config_hash,
+                found.clone(),
+                if_empty,
+                (&meta, entropy),
+            )
+        };
+        let (state, is_first_start) = ballast::write(&*files, start)?;
         let persisted = state.persisted().clone();
-        let past = spare::write(&*files, || {
-            past_file::begin_life(&*files, past.clone(), before, &persisted, entropy)
+        let meta = ballast::write(&*files, || {
+            meta_file::begin_incarnation(&*files, meta.clone(), last_incarnation, &persisted, entropy)
         })?;
-        spare::set_aside(&*files);
-        let storage = Self { kept: Some((files, state)) };
-        Ok(Opened::new(Box::new(storage), first_life, persisted, past))
+        ballast::reserve(&*files);
+        let storage = Self { directory: Some((files, state)) };
+        Ok(Opened::new(Box::new(storage), is_first_start, persisted, meta))
     }
 
-    /// A storage that keeps nothing at all, for a replica without a data directory. Such a replica has one
-    /// life: started again it does not know what it promised (D3).
+    /// Creates a storage for a replica without a data directory. Such a replica must not restart, because it
+    /// would forget its votes (D3).
     pub fn without_directory(id: ReplicaId, config_hash: u64) -> Opened {
         let entropy = host_entropy();
-        let (incarnation, born) = entropy.first_start(false);
+        let (incarnation, storage_id) = entropy.first_start(false);
         let persisted = Persisted {
             id,
             incarnation,
-            born,
+            born: storage_id,
             view: View(0),
             last_normal_view: View(0),
             config_hash,
             met: Vec::new(),
         };
-        let mut past = Past::default();
-        past.begin_life(0, incarnation);
-        past.starts.begin(entropy);
-        Opened::new(Box::new(Self { kept: None }), true, persisted, past)
+        let mut meta = ReplicaMeta::default();
+        meta.record_incarnation(0, incarnation);
+        meta.starts.record_start(entropy);
+        Opened::new(Box::new(Self { directory: None }), true, persisted, meta)
     }
 }
 
 impl Storage for MemoryStorage {
     fn save_state(&mut self, view: View, last_normal_view: View) -> Result<(), StorageError> {
-        let Some((files, state)) = &mut self.kept else { return Ok(()) };
-        spare::write(&**files, || state.save(&**files, view, last_normal_view))
+        let Some((files, state)) = &mut self.directory else { return Ok(()) };
+        ballast::write(&**files, || state.save(&**files, view, last_normal_view))
     }
 
-    fn save_member(&mut self, peer: ReplicaId, born: u32) -> Result<(), StorageError> {
-        let Some((files, state)) = &mut self.kept else { return Ok(()) };
-        spare::write(&**files, || state.meet(&**files, peer, born))
+    fn save_member(&mut self, peer: ReplicaId, storage_id: u32) -> Result<(), StorageError> {
+        let Some((files, state)) = &mut self.directory else { return Ok(()) };
+        ballast::write(&**files, || state.save_peer(&**files, peer, storage_id))
     }
 
-    fn save_past(&mut self, past: &Past) -> Result<(), StorageError> {
-        let Some((files, _)) = &self.kept else { return Ok(()) };
-        spare::write(&**files, || past_file::write(&**files, past))
+    fn save_past(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError> {
+        let Some((files, _)) = &self.directory else { return Ok(()) };
+        ballast::write(&**files, || meta_file::write(&**files, meta))
     }
 
     fn append(&mut self, _entry: &LogEntry) -> Result<(), StorageError> {

@@ -1,16 +1,16 @@
-//! What a replica keeps across its lives.
+//! Persistent state: the write-ahead log, snapshots and metadata.
 //!
-//! In every durability mode: view, last normal view, incarnation and configuration, in `replica.json`, on disk
-//! before the replica answers for a view (D3). With durability `disk` and `process` also the log and a snapshot.
+//! In every durability mode, `replica.json` holds the view, last normal view, incarnation and configuration
+//! hash. It is durable before the replica acts in a view (D3). Durability `disk` and `process` also store the
+//! log and a snapshot.
 //!
-//! A data directory belongs to one replica, one configuration and one durability mode, and to one process at a
-//! time. Its first life has to be asked for (`bootstrap`): without a state file a replica cannot tell a first
-//! start from a lost disk (D6). `bootstrap` with a state file is a restart like any other, so that a supervisor
-//! may repeat its command line; but then it does not notice either when the disk is lost. The other members turn
-//! such a replica away if they have met it before; whoever has not cannot tell, and so a replica that begins anew
-//! under an old name can cost the group what it acknowledged. Leave `--bootstrap` out of what is repeated. Who knows that the disk
-//! is lost says so, and has a replacement ([`Empty::Lost`]).
+//! A data directory belongs to one replica, configuration and durability mode, and to one process at a time.
+//! A first start must be explicit (`bootstrap`), because a replica cannot distinguish it from a lost disk
+//! (D6). With a state file, `bootstrap` is an ordinary restart. A supervisor should still not repeat the
+//! flag, because it hides a lost disk: only peers that knew the old directory reject the new one, so the
+//! group could lose acknowledged writes. After a disk loss, start a replacement ([`IfEmpty::Lost`]).
 
+mod ballast;
 mod checked;
 pub mod disk;
 mod durability;
@@ -19,10 +19,9 @@ mod error;
 pub mod files;
 pub(crate) mod machine_file;
 mod memory;
-mod past_file;
+mod meta_file;
 mod process;
 mod reader;
-mod spare;
 mod state_file;
 
 use std::io::{Read, Take};
@@ -33,7 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use electrode::kept;
+use electrode::pinned_log;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 pub use disk::HistoryRecord;
@@ -48,21 +47,24 @@ pub use state_file::FILE as STATE_FILE;
 
 use crate::core::log::LogEntry;
 use crate::core::snapshot::{Snapshot, Staging};
-use crate::core::{LogState, Memory, Past, ReplicaConfig};
-use disk::{Found, Options, Owner};
+use crate::core::{LogState, ReplicaConfig, ReplicaMeta, StoredState};
+use disk::{FoundLog, Options, Owner};
 use files::{Files, RealFiles};
+
+#[doc(hidden)]
+pub use crate::compat::storage::*;
 
 /// Default of `loss_window_ms`.
 pub(crate) const LOSS_WINDOW_DEFAULT: Duration = Duration::from_secs(1);
 
-/// What is on disk before a replica answers for a view (D3).
+/// The state that is durable before a replica acts in a view (D3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Persisted {
     /// Index of the replica.
     pub id: ReplicaId,
-    /// Number of this life.
+    /// The current incarnation.
     pub incarnation: u32,
-    /// Incarnation of the first life that this directory knows of.
+    /// The storage ID: the incarnation that created this directory.
     pub born: u32,
     /// Current view.
     pub view: View,
@@ -70,38 +72,38 @@ pub struct Persisted {
     pub last_normal_view: View,
     /// Hash of the configuration.
     pub config_hash: u64,
-    /// Incarnation in which the memory of each member begins that was met; 0, or too short: never met (D6).
+    /// Each peer's storage ID, by index. It is 0 or absent before the first handshake (D6).
     pub met: Vec<u32>,
 }
 
-/// What is on disk of the log, or with durability `process` in files. Durability `memory` has no such thing: all zero.
+/// How much of the log is durable, or with durability `process` written. It is always zero with `memory`.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Last op of the log that is on disk. It falls when an installed log is shorter.
+    /// The last durable op. It decreases when a shorter log is installed.
     pub durable: OpNumber,
     /// Op of the newest snapshot on disk.
     pub snapshot: OpNumber,
 }
 
-/// Keeps what one replica must not forget.
+/// The persistent state of one replica.
 pub trait Storage: Send {
-    /// D3: on disk when it returns, and with it all that was appended before (P6: the last normal view never
-    /// overtakes its log).
+    /// Durably stores the views (D3). Earlier appends are flushed first, so that the last normal view is
+    /// never ahead of its log (P6).
     fn save_state(&mut self, view: View, last_normal_view: View) -> Result<(), StorageError>;
 
-    /// D6: that a member was met whose memory begins in this incarnation is on disk when it returns.
-    fn save_member(&mut self, peer: ReplicaId, born: u32) -> Result<(), StorageError>;
+    /// Durably stores a peer's storage ID (D6).
+    fn save_member(&mut self, peer: ReplicaId, storage_id: u32) -> Result<(), StorageError>;
 
-    /// D7: on disk when it returns. One that keeps nothing passes for a member of the first release.
-    fn save_past(&mut self, _past: &Past) -> Result<(), StorageError> {
+    /// Durably stores the state for rollback detection (D7). With the default, which stores nothing, the
+    /// member appears to run version 0.1.0.
+    fn save_past(&mut self, _meta: &ReplicaMeta) -> Result<(), StorageError> {
         Ok(())
     }
 
     /// Queues what the replica knows to be committed, like [`Self::enqueue`] (D17). With `sync`, it is on disk before any later write to the log.
     fn save_history(&mut self, _record: &HistoryRecord, _sync: bool) {}
 
-    /// Queues a batch behind the log; [`Storage::poll`] tells when it is on disk. Blocks while too much is
-    /// queued.
+    /// Queues a batch for appending. [`Storage::poll`] reports when it is durable. Blocks while the queue is full.
     fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError>;
 
     /// Like [`Self::append`], but writing may wait for [`Self::start_writing`], so that a burst of batches shares one sync.
@@ -112,10 +114,10 @@ pub trait Storage: Send {
     /// Ends a burst of [`Self::enqueue`].
     fn start_writing(&mut self) {}
 
-    /// Replaces all after `keep` by `entries`, and all up to its op by the snapshot, if there is one; on disk
-    /// when it returns. After a crash either the old log is found or the new one, never a mixture (U6; P5,
-    /// P6, P7). The new log is that of `view`: if it is found, so is a last normal view of at least this, or the
-    /// replica would take it for the log of an older view.
+    /// Durably replaces the log after `keep` with `entries`, and the log up to the snapshot's op with the snapshot.
+    ///
+    /// A crash leaves either the old log or the new one (U6, P5, P6, P7). The new log comes with a last
+    /// normal view of at least `view`, so that the replica cannot mistake it for the log of an older view.
     fn install(
         &mut self,
         view: View,
@@ -134,17 +136,16 @@ pub trait Storage: Send {
         Staging::default()
     }
 
-    /// Writes a snapshot in the background; the log up to its op is deleted once it is on disk. A newer one
-    /// takes the place of one that has not begun.
+    /// Writes a snapshot in the background, and then deletes the log up to its op. It replaces a snapshot that is still queued.
     fn snapshot(&mut self, op: OpNumber, bytes: Bytes) -> Result<(), StorageError>;
 
-    /// The same with a state that is written down on the way to the disk, so that there is no copy of it in memory. One that cannot
-    /// do so gives it back, and gets the bytes by [`Storage::snapshot`].
+    /// Like [`Storage::snapshot`], but encodes the state while writing it, which avoids a copy in memory. A
+    /// storage without support for this returns the snapshot for the caller to encode.
     fn write_snapshot(&mut self, snapshot: Box<Snapshot>) -> Result<Option<Box<Snapshot>>, StorageError> {
         Ok(Some(snapshot))
     }
 
-    /// Why a state could not be written down, once: that snapshot will never be there.
+    /// Takes the reason why a snapshot could not be encoded.
     fn snapshot_failure(&mut self) -> Option<String> {
         None
     }
@@ -154,78 +155,78 @@ pub trait Storage: Send {
         false
     }
 
-    /// What is on disk by now. An error in the background comes out here, and everywhere else from then on
-    /// (D5: nothing is tried again).
+    /// Returns the progress. After a background error, this and all other calls fail (D5).
     fn poll(&mut self) -> Result<Progress, StorageError>;
 
-    /// Writes what is queued, and nothing after that.
+    /// Flushes the queue, and stops writing.
     fn end(&mut self) {}
 
-    /// Readable when [`Storage::poll`] has news.
+    /// Returns a descriptor that is readable when [`Storage::poll`] has something to report.
     fn fd(&self) -> Option<BorrowedFd<'_>>;
 }
 
-/// What it means that there is no `replica.json`.
+/// How to treat a directory without `replica.json`.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
-pub enum Empty {
-    /// An error: there should be one (D6).
+pub enum IfEmpty {
+    /// Fail, because the replica should have state (D6).
     #[default]
     Wrong,
     /// The replica has never run.
     New,
-    /// It has, and what it kept is lost: it asks the others for everything (D9).
+    /// The replica has lost its state, and recovers it from the others (D9).
     Lost,
 }
 
-impl From<bool> for Empty {
+impl From<bool> for IfEmpty {
     fn from(is_new: bool) -> Self {
         if is_new { Self::New } else { Self::Wrong }
     }
 }
 
-/// A storage, and what it found.
+/// An open storage, and the state that was read from it.
 pub struct Opened {
-    /// For this life.
+    /// The storage.
     pub storage: Box<dyn Storage>,
-    /// Whether this is the replica's first life: whatever life came before, it came to nothing.
+    /// Whether this is a first start: no earlier incarnation has saved a view.
     pub first_life: bool,
-    /// The state, with this life's incarnation, on disk.
+    /// The stored state, with the new incarnation.
     pub persisted: Persisted,
-    /// What it knows of lives, this one among them, on disk (D7).
-    pub past: Past,
-    /// The log behind the snapshot, on disk. The first batch may begin at or before the snapshot's op.
+    /// The stored state for rollback detection, including the new incarnation (D7).
+    pub past: ReplicaMeta,
+    /// The log after the snapshot. The first batch may begin at or before the snapshot's op.
     pub log: Vec<LogEntry>,
     /// The snapshot, if there is one.
     pub snapshot: Option<(OpNumber, Bytes)>,
-    /// What was repaired, one line each, for the operator.
+    /// A line for each repair, for the operator.
     pub warnings: Vec<String>,
-    /// Durability `process`: the part of the log that the kernel has.
+    /// The pinned log, with durability `process`.
     pub kernel_log: Option<KernelLog>,
 }
 
 impl Opened {
     /// Moves the directory's identity into `config`, and returns its views and log.
-    pub(crate) fn load_into(&mut self, config: &mut ReplicaConfig) -> Memory {
-        let Persisted { born, view, last_normal_view, .. } = self.persisted;
-        (config.born, config.met, config.past) = (born, take(&mut self.persisted.met), take(&mut self.past));
+    pub(crate) fn load_into(&mut self, config: &mut ReplicaConfig) -> StoredState {
+        let Persisted { born: storage_id, view, last_normal_view, .. } = self.persisted;
+        (config.born, config.met, config.past) =
+            (storage_id, take(&mut self.persisted.met), take(&mut self.past));
         match config.durable {
-            _ if self.first_life => Memory::Nothing,
-            true => Memory::Log {
+            _ if self.first_life => StoredState::Nothing,
+            true => StoredState::Log {
                 view,
                 last_normal_view,
                 snapshot: self.snapshot.take(),
                 log: take(&mut self.log),
             },
-            false => Memory::View { view, last_normal_view },
+            false => StoredState::View { view, last_normal_view },
         }
     }
 
-    fn new(storage: Box<dyn Storage>, first_life: bool, persisted: Persisted, past: Past) -> Self {
+    fn new(storage: Box<dyn Storage>, is_first_start: bool, persisted: Persisted, meta: ReplicaMeta) -> Self {
         Self {
             storage,
-            first_life,
+            first_life: is_first_start,
             persisted,
-            past,
+            past: meta,
             log: Vec::new(),
             snapshot: None,
             warnings: Vec::new(),
@@ -234,18 +235,18 @@ impl Opened {
     }
 }
 
-/// Opens the data directory `dir` for the next life of replica `id`; `true` for `empty` is [`Empty::New`].
+/// Opens the data directory `dir` for the next incarnation of replica `id`. For `if_empty`, `true` means [`IfEmpty::New`].
 pub fn open(
     dir: &Path,
     mode: Durability,
     id: ReplicaId,
     config_hash: u64,
-    empty: impl Into<Empty>,
+    if_empty: impl Into<IfEmpty>,
 ) -> Result<Opened, StorageError> {
     if mode == Durability::Process {
-        return process::open(dir, Path::new(kept::DIR), id, config_hash, empty);
+        return process::open(dir, Path::new(pinned_log::DIR), id, config_hash, if_empty);
     }
-    open_files(Arc::new(RealFiles::open(dir)?), mode, id, config_hash, empty)
+    open_files(Arc::new(RealFiles::open(dir)?), mode, id, config_hash, if_empty)
 }
 
 /// Like [`open`], but only verifies the snapshot. Its bytes come from [`Storage::open_snapshot`], not from [`Opened::snapshot`].
@@ -255,28 +256,28 @@ pub(crate) fn open_streaming(
     mode: Durability,
     id: ReplicaId,
     config_hash: u64,
-    empty: Empty,
+    if_empty: IfEmpty,
     loss_window: Duration,
 ) -> Result<Opened, StorageError> {
     let (files, owner) = (Arc::new(RealFiles::open(dir)?), Owner { id, config_hash });
     let options = Options { streams_snapshot: true, ..Options::new(mode) };
     match mode {
-        Durability::Memory => MemoryStorage::open(files, id, config_hash, empty),
-        Durability::Disk => Ok(disk::open(files, owner, empty, options)?.0),
+        Durability::Memory => MemoryStorage::open(files, id, config_hash, if_empty),
+        Durability::Disk => Ok(disk::open(files, owner, if_empty, options)?.0),
         Durability::Process => {
             let options = Options { loss_window, ..options };
-            Ok(process::open_files(files, process::place(dir, kernel_logs), owner, empty, options)?.0)
+            Ok(process::open_files(files, process::pin_path(dir, kernel_logs), owner, if_empty, options)?.0)
         }
     }
 }
 
-/// What is left of a log: the snapshot, and the batches behind it.
+/// A salvaged snapshot, and the batches after it.
 pub type Salvaged = (Option<(OpNumber, Bytes)>, Vec<LogEntry>);
 
-/// What can be read of the log in a directory that [`open`] refuses as damaged, up to the damage. Changes nothing. More may have been acknowledged.
+/// Reads a damaged log up to the damage, and changes nothing. Acknowledged ops may be missing.
 pub fn salvage(dir: &Path, id: ReplicaId, config_hash: u64) -> Result<Salvaged, StorageError> {
     let (files, owner) = (RealFiles::open_read_only(dir)?, Owner { id, config_hash });
-    let found = Found::read(&files, owner, 0, true)?;
+    let found = FoundLog::read(&files, owner, 0, true)?;
     let is_damaged = found.state == LogState::Incomplete;
     match found.into_log(&files, owner)? {
         (None, log) if log.is_empty() && is_damaged => Err(StorageError::NoLog { path: dir.to_owned() }),
@@ -284,35 +285,34 @@ pub fn salvage(dir: &Path, id: ReplicaId, config_hash: u64) -> Result<Salvaged, 
     }
 }
 
-/// [`open`] on a directory of another kind, which durability `process` cannot do with: there is no kernel's log beside it.
+/// Like [`open`], for any [`Files`]. Durability `process` is unsupported, because it needs a pinned log.
 pub fn open_files(
     files: Arc<dyn Files>,
     mode: Durability,
     id: ReplicaId,
     config_hash: u64,
-    empty: impl Into<Empty>,
+    if_empty: impl Into<IfEmpty>,
 ) -> Result<Opened, StorageError> {
     match mode {
-        Durability::Memory => MemoryStorage::open(files, id, config_hash, empty.into()),
-        Durability::Disk => disk::open(files, Owner { id, config_hash }, empty.into(), Options::new(mode))
+        Durability::Memory => MemoryStorage::open(files, id, config_hash, if_empty.into()),
+        Durability::Disk => disk::open(files, Owner { id, config_hash }, if_empty.into(), Options::new(mode))
             .map(|(opened, _)| opened),
         Durability::Process => Err(StorageError::Unsupported(mode)),
     }
 }
 
-/// Opens a storage of durability `disk` whose background work is done only by the [`disk::Stepper`]: for the
-/// simulation, where everything must happen in a known order. Segments of `segment_bytes_max` bytes let it see
-/// the end of one.
+/// Opens a `disk` storage whose background work only the [`disk::Stepper`] runs, for deterministic
+/// simulations. A small `segment_bytes_max` exercises segment rotation.
 pub fn open_stepped(
     files: Arc<dyn Files>,
     id: ReplicaId,
     config_hash: u64,
-    empty: impl Into<Empty>,
+    if_empty: impl Into<IfEmpty>,
     segment_bytes_max: u64,
 ) -> Result<(Opened, disk::Stepper), StorageError> {
     let options = Options { stepped: true, segment_bytes_max, ..Options::new(Durability::Disk) };
-    disk::open(files, Owner { id, config_hash }, empty.into(), options)
-        .map(|(opened, stepper)| (opened, stepper.expect("asked for")))
+    disk::open(files, Owner { id, config_hash }, if_empty.into(), options)
+        .map(|(opened, stepper)| (opened, stepper.expect("the storage is stepped")))
 }
 
 /// Like [`open_stepped`], for either mode with a log, and with a simulated date and random number.
@@ -321,7 +321,7 @@ pub(crate) fn open_simulated(
     files: files::SimFiles,
     mode: Durability,
     config: &ReplicaConfig,
-    empty: Empty,
+    if_empty: IfEmpty,
     entropy: crate::core::identity::Entropy,
 ) -> Result<(Opened, disk::Stepper), StorageError> {
     let (files, owner) = (Arc::new(files), Owner { id: config.me, config_hash: config.config_hash });
@@ -334,8 +334,8 @@ pub(crate) fn open_simulated(
         ..Options::new(mode)
     };
     let (opened, stepper) = match mode {
-        Durability::Process => process::open_files(files, "/dev/null/log".into(), owner, empty, options)?,
-        _ => disk::open(files, owner, empty, options)?,
+        Durability::Process => process::open_files(files, "/dev/null/log".into(), owner, if_empty, options)?,
+        _ => disk::open(files, owner, if_empty, options)?,
     };
     Ok((opened, stepper.expect("the storage is stepped")))
 }

@@ -1,8 +1,8 @@
 //! Durability `process`: a write is acknowledged once it outlives the process, and is synced in the background (D12).
 //!
-//! What a follower's kernel has acknowledged and this process had not written yet is in the kernel's log, which outlives it too
-//! ([`electrode::kept`]). The next life takes that first (U2), so it holds all that it ever acknowledged, and goes on as with
-//! durability `disk`.
+//! Entries that a follower's kernel has acknowledged, but its process has not yet written, survive a crash in
+//! the pinned log ([`electrode::pinned_log`]). The next incarnation drains that first (U2). It then holds all
+//! that it acknowledged, and continues as with durability `disk`.
 //!
 //! A power loss takes the unsynced end of the log. The replica keeps the rest and recovers from the others (D10). An orderly stop
 //! syncs everything, so a reboot after it loses nothing.
@@ -14,12 +14,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, View};
-use electrode::{Event, kept};
+use electrode::{Event, pinned_log};
 use serde::{Deserialize, Serialize};
 
 use super::disk::{self, Options, Owner, Stepper};
 use super::files::{Files, RealFiles};
-use super::{Durability, Empty, Opened, StorageError, checked, past_file};
+use super::{Durability, IfEmpty, Opened, StorageError, checked, meta_file};
 use crate::core::log::LogEntry;
 
 const FILE: &str = "process.json";
@@ -45,19 +45,19 @@ impl Mount {
     }
 }
 
-/// What the last life says of its log.
+/// The contents of `process.json`: the state in which the last incarnation left its log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Ending {
-    /// The machine's life in which it was written.
+struct ShutdownRecord {
+    /// Boot ID of the host when the log was written.
     boot: String,
-    /// Part of the log may be in the kernel.
+    /// Whether the pinned log may hold entries.
     in_kernel: bool,
-    /// Everything is on disk.
+    /// Whether the whole log was synced by a clean shutdown.
     synced: bool,
 }
 
-impl Ending {
+impl ShutdownRecord {
     /// Whether the host has rebooted or the volume was mounted again, while the log had unsynced writes.
     fn lost_page_cache(&self, files: &dyn Files) -> Result<bool, StorageError> {
         let (now, stored) = (Mount::of(files)?, checked::read::<Mount>(files, MOUNT_FILE, SCHEMA)?);
@@ -71,72 +71,71 @@ impl Ending {
     }
 }
 
-/// The part of a replica's log that the kernel has.
+/// The pinned kernel log of a data directory.
 pub struct KernelLog {
     files: Arc<dyn Files>,
     dir: PathBuf,
     path: PathBuf,
-    ending: Ending,
+    shutdown: ShutdownRecord,
 }
 
 impl KernelLog {
-    /// Where it is.
+    /// Returns the path of the pin.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Removes what is left of it, for a directory that nobody will open again.
+    /// Removes the pinned log of a directory that will not be opened again.
     pub fn forget(dir: &Path, logs: &Path) -> Result<(), StorageError> {
-        remove(&place(dir, logs))
+        remove(&pin_path(dir, logs))
     }
 
-    /// From now on the kernel acknowledges in this replica's name: on disk when it returns.
-    pub(crate) fn begin(&mut self) -> Result<(), StorageError> {
-        self.ending.in_kernel = true;
-        self.ending.write(&*self.files)
+    /// Durably records that the kernel may acknowledge for this replica from now on.
+    pub(crate) fn mark_in_use(&mut self) -> Result<(), StorageError> {
+        self.shutdown.in_kernel = true;
+        self.shutdown.write(&*self.files)
     }
 
-    /// Nothing is acknowledged any more, all that was is written, and nobody writes any more: now it outlives the machine, too.
+    /// Syncs all files and records a clean shutdown. The gate must be frozen and drained, and the storage stopped.
     pub(crate) fn close(mut self) -> Result<(), StorageError> {
         for name in self.files.list().map_err(StorageError::io("listing", self.dir.clone()))? {
             let path = self.dir.join(name);
             File::open(&path).and_then(|file| file.sync_all()).map_err(StorageError::io("syncing", path))?;
         }
         self.files.sync_dir().map_err(StorageError::io("syncing", self.dir.clone()))?;
-        (self.ending.in_kernel, self.ending.synced) = (false, true);
-        self.ending.write(&*self.files)?;
-        // Whoever began as root may have no right to it any more. Nobody will ask for it, and the next life removes it.
+        (self.shutdown.in_kernel, self.shutdown.synced) = (false, true);
+        self.shutdown.write(&*self.files)?;
+        // This can fail after privileges were dropped. The next start then removes the pin.
         let _ = remove(&self.path);
         Ok(())
     }
 }
 
-/// A copy of a directory is another one, also on the same machine.
-pub(super) fn place(dir: &Path, logs: &Path) -> PathBuf {
+/// Names the pin by the directory's device and inode, so that a copy of the directory does not share it.
+pub(super) fn pin_path(dir: &Path, logs: &Path) -> PathBuf {
     let name =
         std::fs::metadata(dir).map_or_else(|_| "none".into(), |m| format!("{:x}-{:x}", m.dev(), m.ino()));
     logs.join(name)
 }
 
 fn remove(log: &Path) -> Result<(), StorageError> {
-    kept::remove(log).map_err(|e| kernel(log, e))
+    pinned_log::remove(log).map_err(|e| pinned_log_error(log, e))
 }
 
-fn kernel(log: &Path, error: electrode::Error) -> StorageError {
+fn pinned_log_error(log: &Path, error: electrode::Error) -> StorageError {
     StorageError::io("reading the pinned log", log.to_owned())(std::io::Error::other(error))
 }
 
-/// Opens the directory with all that was acknowledged from it, or has the replica recover. The kernel's part of the log is in
-/// `logs`.
+/// Opens the directory and drains its pinned log in `logs`. If acknowledged entries may be missing, marks the log as incomplete.
 pub fn open(
     dir: &Path,
     logs: &Path,
     id: ReplicaId,
     config_hash: u64,
-    empty: impl Into<Empty>,
+    if_empty: impl Into<IfEmpty>,
 ) -> Result<Opened, StorageError> {
     let (files, options) = (Arc::new(RealFiles::open(dir)?), Options::new(Durability::Process));
-    open_files(files, place(dir, logs), Owner { id, config_hash }, empty.into(), options)
+    open_files(files, pin_path(dir, logs), Owner { id, config_hash }, if_empty.into(), options)
         .map(|(opened, _)| opened)
 }
 
@@ -145,18 +144,18 @@ pub(super) fn open_files(
     files: Arc<dyn Files>,
     path: PathBuf,
     owner: Owner,
-    empty: Empty,
+    if_empty: IfEmpty,
     options: Options,
 ) -> Result<(Opened, Option<Stepper>), StorageError> {
     let (dir, mount) = (files.path(""), Mount::of(&*files)?);
-    let ending: Option<Ending> = checked::read(&*files, FILE, SCHEMA)?;
-    let lost_power = ending.map_or(Ok(false), |ending| ending.lost_page_cache(&*files))?;
+    let shutdown: Option<ShutdownRecord> = checked::read(&*files, FILE, SCHEMA)?;
+    let lost_power = shutdown.map_or(Ok(false), |shutdown| shutdown.lost_page_cache(&*files))?;
     let (mut opened, stepper) =
-        disk::open(Arc::clone(&files), owner, empty, Options { lost_power, ..options })?;
+        disk::open(Arc::clone(&files), owner, if_empty, Options { lost_power, ..options })?;
     let end = last_op(opened.snapshot.as_ref(), &opened.log);
     match read_tail(&*files, &path, end, opened.persisted.last_normal_view)? {
         // A damaged log may end in an older view than the pinned log continues.
-        Some(_) if opened.past.forgot() => {}
+        Some(_) if opened.past.needs_recovery() => {}
         Some(tail) => {
             tail.iter().try_for_each(|entry| opened.storage.append(entry))?;
             opened.storage.poll()?;
@@ -164,29 +163,29 @@ pub(super) fn open_files(
         }
         None if opened.first_life => {}
         None => {
-            opened.past.lose_log();
-            past_file::write(&*files, &opened.past)?;
-            opened.warnings.push(tail_lost(&dir));
+            opened.past.mark_log_incomplete();
+            meta_file::write(&*files, &opened.past)?;
+            opened.warnings.push(lost_tail_warning(&dir));
         }
     }
     checked::write(&*files, MOUNT_FILE, SCHEMA, &mount)?;
-    let ending = Ending { boot: mount.boot, in_kernel: false, synced: false };
-    ending.write(&*files)?;
-    // It is of no use any more. Where the next one is to be, whoever cannot remove it hears of that then.
+    let shutdown = ShutdownRecord { boot: mount.boot, in_kernel: false, synced: false };
+    shutdown.write(&*files)?;
+    // The old pin is drained. If it cannot be removed, creating the new one reports the error.
     let _ = remove(&path);
-    opened.kernel_log = Some(KernelLog { files, dir, path, ending });
+    opened.kernel_log = Some(KernelLog { files, dir, path, shutdown });
     Ok((opened, stepper))
 }
 
-/// The acknowledged entries after `end` that only the pinned log at `path` holds. `None`: they may be lost.
+/// Returns the acknowledged entries after `end` that only the pinned log at `path` holds, or `None` if they may be lost.
 pub(super) fn read_tail(
     files: &dyn Files,
     path: &Path,
     end: OpNumber,
     view: View,
 ) -> Result<Option<Vec<LogEntry>>, StorageError> {
-    let ending = match checked::read::<Ending>(files, FILE, SCHEMA)? {
-        Some(ending) if !ending.lost_page_cache(files)? => ending,
+    let shutdown = match checked::read::<ShutdownRecord>(files, FILE, SCHEMA)? {
+        Some(shutdown) if !shutdown.lost_page_cache(files)? => shutdown,
         _ => return Ok(None),
     };
     let mut logged = Vec::new();
@@ -195,8 +194,8 @@ pub(super) fn read_tail(
             logged.push(LogEntry { view, first, last, payload: Bytes::copy_from_slice(payload) });
         }
     };
-    let is_complete =
-        !ending.in_kernel || kept::take(path, end, view, &mut collect).map_err(|e| kernel(path, e))?;
+    let is_complete = !shutdown.in_kernel
+        || pinned_log::take(path, end, view, &mut collect).map_err(|e| pinned_log_error(path, e))?;
     Ok(is_complete.then_some(logged))
 }
 
@@ -204,7 +203,7 @@ pub(super) fn last_op(snapshot: Option<&(OpNumber, Bytes)>, log: &[LogEntry]) ->
     log.last().map(|entry| entry.last).max(snapshot.map(|(op, _)| *op)).unwrap_or_default()
 }
 
-pub(super) fn tail_lost(dir: &Path) -> String {
+pub(super) fn lost_tail_warning(dir: &Path) -> String {
     format!(
         "{}: the host rebooted, the volume was mounted again, or the pinned log was removed: the writes that this replica acknowledged \
          last may be missing",

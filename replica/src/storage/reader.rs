@@ -3,15 +3,15 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use electrode::kept;
+use electrode::pinned_log;
 use electrode::types::{OpNumber, ReplicaId};
 
-use super::disk::{Found, Owner};
+use super::disk::{FoundLog, Owner};
 use super::files::RealFiles;
 use super::state_file::StateFile;
-use super::{Durability, Empty, StorageError, past_file, process};
+use super::{Durability, IfEmpty, StorageError, meta_file, process};
 use crate::core::log::LogEntry;
-use crate::core::{LogState, Past};
+use crate::core::{LogState, ReplicaMeta};
 
 /// What a data directory holds.
 #[derive(Clone, Debug)]
@@ -26,7 +26,7 @@ pub struct Contents {
 }
 
 /// Reads everything up to the first damage. With durability `process` that includes the pinned log in `kernel_logs`, by default
-/// [`kept::DIR`]. The directory may be on a read-only file system.
+/// [`pinned_log::DIR`]. The directory may be on a read-only file system.
 ///
 /// # Errors
 /// The directory is in use, cannot be read, or belongs to another replica, configuration or durability mode.
@@ -39,16 +39,17 @@ pub fn read(
 ) -> Result<Contents, StorageError> {
     let files = RealFiles::open_read_only(dir)?;
     let mut warnings = Vec::new();
-    let state = unless_damaged(StateFile::find(&files, mode, id, config_hash, Empty::Wrong), &mut warnings)?
-        .flatten();
+    let state =
+        unless_damaged(StateFile::find(&files, mode, id, config_hash, IfEmpty::Wrong), &mut warnings)?
+            .flatten();
     let state = state.as_ref().map(StateFile::persisted);
     let mut found =
-        Found::read(&files, Owner { id, config_hash }, state.map_or(0, |state| state.incarnation), true)?;
+        FoundLog::read(&files, Owner { id, config_hash }, state.map_or(0, |state| state.incarnation), true)?;
     warnings.append(&mut found.warnings);
     let is_intact = found.state == LogState::Intact;
     let (snapshot, mut log) = found.into_log(&files, Owner { id, config_hash })?;
     if let Some(state) = state.filter(|_| mode == Durability::Process && is_intact) {
-        let pinned = process::place(dir, kernel_logs.unwrap_or(Path::new(kept::DIR)));
+        let pinned = process::pin_path(dir, kernel_logs.unwrap_or(Path::new(pinned_log::DIR)));
         let tail = process::read_tail(
             &files,
             &pinned,
@@ -57,10 +58,10 @@ pub fn read(
         );
         match unless_damaged(tail, &mut warnings)?.flatten() {
             Some(tail) => log.extend(tail),
-            None => warnings.push(process::tail_lost(dir)),
+            None => warnings.push(process::lost_tail_warning(dir)),
         }
     }
-    if unless_damaged(past_file::read(&files), &mut warnings)?.is_some_and(|past| past.forgot()) {
+    if unless_damaged(meta_file::read(&files), &mut warnings)?.is_some_and(|meta| meta.needs_recovery()) {
         warnings.push(format!(
             "{}: the replica was recovering, so acknowledged writes may be missing",
             dir.display()
@@ -70,9 +71,9 @@ pub fn read(
 }
 
 /// Whether the next start in `dir` would count as the first, and what earlier starts have recorded.
-pub(crate) fn read_history(dir: &Path) -> Result<(bool, Past), StorageError> {
+pub(crate) fn read_history(dir: &Path) -> Result<(bool, ReplicaMeta), StorageError> {
     let files = RealFiles::open_read_only(dir)?;
-    Ok((StateFile::read(&files)?.is_none_or(|state| !state.has_lived()), past_file::read(&files)?))
+    Ok((StateFile::read(&files)?.is_none_or(|state| !state.has_saved_view()), meta_file::read(&files)?))
 }
 
 /// Turns damage to a metadata file into a warning: the log can be read without it.

@@ -1,4 +1,4 @@
-//! `replica.json`: what is on disk before a replica answers for a view (D3).
+//! `replica.json`, the state that is durable before a replica acts in a view (D3).
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -6,20 +6,20 @@ use electrode::types::{ReplicaId, View};
 use serde::{Deserialize, Serialize};
 
 use super::files::Files;
-use super::{Empty, Persisted, StorageError, checked};
+use super::{IfEmpty, Persisted, StorageError, checked};
 use crate::client::session::random_id;
-use crate::core::Past;
+use crate::core::ReplicaMeta;
 use crate::core::identity::Entropy;
 use crate::storage::Durability;
 use crate::wire::compat;
 
-/// Its name.
+/// The name of the state file.
 pub const FILE: &str = "replica.json";
 
-/// 3: with the incarnation in which the directory's memory begins, and those of the members that were met.
+/// Schema 3 added the storage IDs.
 const SCHEMA: u32 = 3;
-/// The same, in a view in which voters can change: a release that does not know of that would count wrongly, and cannot read it.
-const SCHEMA_CHANGEABLE: u32 = 4;
+/// The same layout, for views in which voters can change. It locks out older releases, which would miscount quorums.
+const SCHEMA_DYNAMIC_VOTERS: u32 = 4;
 
 /// The file's contents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,40 +27,43 @@ const SCHEMA_CHANGEABLE: u32 = 4;
 struct State {
     id: ReplicaId,
     durability: Durability,
-    /// Anything was promised under this name: a start that came to nothing was no life.
-    lived: bool,
+    /// Whether a view was ever saved. Until then, every start counts as the first.
+    #[serde(rename = "lived")]
+    has_saved_view: bool,
     incarnation: u32,
-    /// Incarnation of the first life in this directory.
-    born: u32,
+    /// The incarnation that created this directory.
+    #[serde(rename = "born")]
+    storage_id: u32,
     view: View,
     last_normal_view: View,
     config_hash: u64,
-    /// Incarnation in which the memory of each member begins that was met, 0: never met.
-    met: Vec<u32>,
+    /// By index, or 0 before the first handshake.
+    #[serde(rename = "met")]
+    peer_storage_ids: Vec<u32>,
 }
 
-/// The state of a replica, and where it is kept.
+/// An in-memory copy of the state file.
 #[derive(Clone, Debug)]
 pub(super) struct StateFile {
     durability: Durability,
-    lived: bool,
+    has_saved_view: bool,
     persisted: Persisted,
 }
 
 impl StateFile {
-    /// The state of the last life, if it is this replica's. Without a file the caller must know why there is none (D6).
+    /// Reads the file, and checks that it belongs to this replica. `if_empty` decides whether it may be missing (D6).
     pub(super) fn find(
         files: &dyn Files,
         durability: Durability,
         id: ReplicaId,
         config_hash: u64,
-        empty: Empty,
+        if_empty: IfEmpty,
     ) -> Result<Option<Self>, StorageError> {
-        // A start that came to nothing is no reason against a replacement.
-        let found = Self::read(files)?.filter(|found| found.lived || empty != Empty::Lost);
+        // A replacement ignores an interrupted first start.
+        let found = Self::read(files)?.filter(|found| found.has_saved_view || if_empty != IfEmpty::Lost);
         match &found {
             Some(state) => state.check(files, durability, id, config_hash)?,
-            None if empty == Empty::Wrong => {
+            None if if_empty == IfEmpty::Wrong => {
                 return Err(StorageError::NoState { id, path: files.path(FILE) });
             }
             None => {}
@@ -68,48 +71,72 @@ impl StateFile {
         Ok(found)
     }
 
-    /// Begins the life after the one that was [found](StateFile::find): on disk when it returns. Also says
-    /// whether it is the first.
-    pub(super) fn begin_life(
+    /// Durably records a new incarnation on top of the state that was [found](StateFile::find). Also returns
+    /// whether this is a first start.
+    pub(super) fn begin_incarnation(
         files: &dyn Files,
         durability: Durability,
         id: ReplicaId,
         config_hash: u64,
         found: Option<Self>,
-        empty: Empty,
-        (past, entropy): (&Past, Entropy),
+        if_empty: IfEmpty,
+        (meta, entropy): (&ReplicaMeta, Entropy),
     ) -> Result<(Self, bool), StorageError> {
-        let lived = found.as_ref().is_some_and(|state| state.lived);
+        let has_saved_view = found.as_ref().is_some_and(|state| state.has_saved_view);
 
         let persisted = match found {
             None => {
                 let (view, last_normal_view) = (View(0), View(0));
-                let (incarnation, born) = entropy.first_start(empty == Empty::Lost);
-                let met = Vec::new();
-                Persisted { id, incarnation, born, view, last_normal_view, config_hash, met }
+                let (incarnation, storage_id) = entropy.first_start(if_empty == IfEmpty::Lost);
+                let peer_storage_ids = Vec::new();
+                Persisted {
+                    id,
+                    incarnation,
+                    born: storage_id,
+                    view,
+                    last_normal_view,
+                    config_hash,
+                    met: peer_storage_ids,
+                }
             }
             Some(Self { persisted: last, .. }) => Persisted {
-                incarnation: entropy.incarnation_after(last.incarnation.max(past.last_incarnation())),
+                incarnation: entropy.incarnation_after(last.incarnation.max(meta.last_incarnation())),
                 ..last
             },
         };
-        let state = Self { durability, lived, persisted };
+        let state = Self { durability, has_saved_view, persisted };
         state.write(files)?;
-        Ok((state, !lived))
+        Ok((state, !has_saved_view))
     }
 
-    /// The state in `files`, if there is one.
     pub(super) fn read(files: &dyn Files) -> Result<Option<Self>, StorageError> {
-        let Some(state) = checked::read_one_of::<State>(files, FILE, SCHEMA..=SCHEMA_CHANGEABLE)? else {
+        let Some(state) = checked::read_one_of::<State>(files, FILE, SCHEMA..=SCHEMA_DYNAMIC_VOTERS)? else {
             return Ok(None);
         };
-        let State { id, durability, lived, incarnation, born, view, last_normal_view, config_hash, met } =
-            state;
-        let persisted = Persisted { id, incarnation, born, view, last_normal_view, config_hash, met };
-        Ok(Some(Self { durability, lived, persisted }))
+        let State {
+            id,
+            durability,
+            has_saved_view,
+            incarnation,
+            storage_id,
+            view,
+            last_normal_view,
+            config_hash,
+            peer_storage_ids,
+        } = state;
+        let persisted = Persisted {
+            id,
+            incarnation,
+            born: storage_id,
+            view,
+            last_normal_view,
+            config_hash,
+            met: peer_storage_ids,
+        };
+        Ok(Some(Self { durability, has_saved_view, persisted }))
     }
 
-    /// Whether the file is this replica's.
+    /// Checks that the file belongs to this replica and configuration.
     fn check(
         &self,
         files: &dyn Files,
@@ -122,7 +149,7 @@ impl StateFile {
         if found.id != id {
             return Err(StorageError::WrongReplica { path, found: found.id, expected: id });
         }
-        // Before the hash, which the mode is part of: this message says more.
+        // The hash covers the mode too, but this error is more specific.
         if self.durability != durability {
             return Err(StorageError::WrongDurability { path, found: self.durability, expected: durability });
         }
@@ -132,47 +159,66 @@ impl StateFile {
         Ok(())
     }
 
-    /// Whether the replica ever promised anything.
-    pub(super) fn has_lived(&self) -> bool {
-        self.lived
+    pub(super) fn has_saved_view(&self) -> bool {
+        self.has_saved_view
     }
 
-    /// What is on disk.
     pub(super) fn persisted(&self) -> &Persisted {
         &self.persisted
     }
 
-    /// Replaces view and last normal view: on disk when it returns.
+    /// Durably stores the view and the last normal view.
     pub(super) fn save(
         &mut self,
         files: &dyn Files,
         view: View,
         last_normal_view: View,
     ) -> Result<(), StorageError> {
-        self.lived = true;
+        self.has_saved_view = true;
         self.persisted.view = view;
         self.persisted.last_normal_view = last_normal_view;
         self.write(files)
     }
 
-    /// Notes where the memory of a member begins: on disk when it returns. Nothing is promised with it.
-    pub(super) fn meet(&mut self, files: &dyn Files, peer: ReplicaId, born: u32) -> Result<(), StorageError> {
-        let met = &mut self.persisted.met;
-        if met.len() <= peer.index() {
-            met.resize(peer.index() + 1, 0);
+    /// Durably stores a peer's storage ID. The next start may still count as the first.
+    pub(super) fn save_peer(
+        &mut self,
+        files: &dyn Files,
+        peer: ReplicaId,
+        storage_id: u32,
+    ) -> Result<(), StorageError> {
+        let peer_storage_ids = &mut self.persisted.met;
+        if peer_storage_ids.len() <= peer.index() {
+            peer_storage_ids.resize(peer.index() + 1, 0);
         }
-        met[peer.index()] = born;
+        peer_storage_ids[peer.index()] = storage_id;
         self.write(files)
     }
 
     fn write(&self, files: &dyn Files) -> Result<(), StorageError> {
-        let Persisted { id, incarnation, born, view, last_normal_view, config_hash, met } =
-            self.persisted.clone();
-        let Self { durability, lived, .. } = *self;
-        let state =
-            State { id, durability, lived, incarnation, born, view, last_normal_view, config_hash, met };
+        let Persisted {
+            id,
+            incarnation,
+            born: storage_id,
+            view,
+            last_normal_view,
+            config_hash,
+            met: peer_storage_ids,
+        } = self.persisted.clone();
+        let Self { durability, has_saved_view, .. } = *self;
+        let state = State {
+            id,
+            durability,
+            has_saved_view,
+            incarnation,
+            storage_id,
+            view,
+            last_normal_view,
+            config_hash,
+            peer_storage_ids,
+        };
         let schema =
-            if compat::version_of(state.view).has_dynamic_voters() { SCHEMA_CHANGEABLE } else { SCHEMA };
+            if compat::version_of(state.view).has_dynamic_voters() { SCHEMA_DYNAMIC_VOTERS } else { SCHEMA };
         checked::write(files, FILE, schema, &state)
     }
 }

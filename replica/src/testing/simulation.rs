@@ -12,12 +12,12 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use crate::app::{App, Typed, pack};
-use crate::machine::{Maker, StateMachine, Verb};
+use crate::machine::{Factory, RequestKind, StateMachine};
 use crate::packed::skip_value;
-use crate::simulate::panics::{panic_message, quietly};
-use crate::simulate::weather::{MS, Weather};
+use crate::simulate::fault_profile::{FaultProfile, MS};
+use crate::simulate::panics::{capture_panics, panic_message};
 use crate::simulate::workload::Workload;
-use crate::simulate::{Setting, run_in};
+use crate::simulate::{Setting, run_workload};
 use recorder::Recorder;
 use replay::{CHECKER, Invariant, Subject};
 
@@ -94,19 +94,19 @@ impl<A: App> Simulation<A> {
     ) -> Self {
         let encode = move |rng: &mut Rng| match generate(rng) {
             Request::Write(command) => {
-                (Verb::Write, Typed::<A>::encode_command(&command).expect("cannot encode a command"))
+                (RequestKind::Write, Typed::<A>::encode_command(&command).expect("cannot encode a command"))
             }
             Request::Read(query) => {
                 let mut bytes = Vec::new();
                 pack(&query, &mut bytes).expect("cannot encode a query");
-                (Verb::Read, bytes)
+                (RequestKind::Read, bytes)
             }
         };
         // Only a command has two values, of which the first is the version.
         let format = |bytes: &[u8]| {
             super::readable(skip_value(bytes).filter(|rest| !rest.is_empty()).unwrap_or(bytes))
         };
-        Self::of(Maker::<Typed<A>>::default(), |typed| &typed.0, format, encode)
+        Self::from_parts(Factory::<Typed<A>>::default(), |typed| &typed.0, format, encode)
     }
 }
 
@@ -117,24 +117,29 @@ impl<M: StateMachine> Simulation<M> {
         mut generate: impl FnMut(&mut Rng) -> Request<Vec<u8>, Vec<u8>> + Clone + Send + 'static,
     ) -> Self {
         let encode = move |rng: &mut Rng| match generate(rng) {
-            Request::Write(command) => (Verb::Write, command),
-            Request::Read(query) => (Verb::Read, query),
+            Request::Write(command) => (RequestKind::Write, command),
+            Request::Read(query) => (RequestKind::Read, query),
         };
-        Self::of(Maker::new(make), |machine| machine, |bytes| format!("\"{}\"", bytes.escape_ascii()), encode)
+        Self::from_parts(
+            Factory::new(make),
+            |machine| machine,
+            |bytes| format!("\"{}\"", bytes.escape_ascii()),
+            encode,
+        )
     }
 }
 
 impl<S: 'static> Simulation<S> {
-    fn of<M: StateMachine>(
-        machines: Maker<M>,
+    fn from_parts<M: StateMachine>(
+        factory: Factory<M>,
         state: fn(&M) -> &S,
         format: fn(&[u8]) -> String,
-        generate: impl FnMut(&mut Rng) -> (Verb, Vec<u8>) + Clone + Send + 'static,
+        generate: impl FnMut(&mut Rng) -> (RequestKind, Vec<u8>) + Clone + Send + 'static,
     ) -> Self {
         let make_workload = Box::new(move |invariants: Vec<Invariant<S>>| {
             let invariant =
                 Arc::new(move |machine: &M| invariants.iter().for_each(|check| check(state(machine))));
-            let subject = Subject { machines: machines.clone(), invariant, format };
+            let subject = Subject { factory: factory.clone(), invariant, format };
             Box::new(Recorder::new(subject, Box::new(generate.clone()))) as _
         });
         Self { make_workload, invariants: Vec::new(), duration: Duration::from_secs(2) }
@@ -180,7 +185,7 @@ impl<S: 'static> Simulation<S> {
             },
         };
         for seed in seeds {
-            if let Err(cause) = quietly(|| catch(|| self.run_seed(seed))?) {
+            if let Err(cause) = capture_panics(|| catch(|| self.run_seed(seed))?) {
                 panic!(
                     "seed {seed} failed: {cause}\nTo replay it, run this test with {SEED_VARIABLE}={seed}"
                 );
@@ -191,15 +196,15 @@ impl<S: 'static> Simulation<S> {
     fn run_seed(&self, seed: u64) -> Result<(), String> {
         let mut rng = Rng::with_seed(seed);
         let faults = fault_profile(&mut rng, self.duration);
-        let outcome = run_in(faults, rng, seed, &Setting::default(), self.workload());
+        let outcome = run_workload(faults, rng, seed, &Setting::default(), self.workload());
         let Some(violation) = outcome.violation else { return Ok(()) };
-        let (node, what) = (violation.node, &violation.what);
+        let (node, detail) = (violation.node, &violation.what);
         Err(match violation.checker {
-            CHECKER => what.clone(),
-            "panic" => format!("member {node} {what}"),
-            "start" | "stop" => format!("member {node} stopped: {what}"),
-            "C9" => format!("member {node} diverged: {what}"),
-            "C10" => format!("the group did not converge after the faults: {what}"),
+            CHECKER => detail.clone(),
+            "panic" => format!("member {node} {detail}"),
+            "start" | "stop" => format!("member {node} stopped: {detail}"),
+            "C9" => format!("member {node} diverged: {detail}"),
+            "C10" => format!("the group did not converge after the faults: {detail}"),
             _ => format!("this is a bug in electrode-replica, please report it: {violation}"),
         })
     }
@@ -215,12 +220,13 @@ impl<S> fmt::Debug for Simulation<S> {
     }
 }
 
-/// Every seed has the faults that a state machine can notice. Operator errors and recorded traffic only test the protocol.
-fn fault_profile(rng: &mut Rng, duration: Duration) -> Weather {
+/// Draws a profile with the faults that a state machine can notice. Operator errors and replays are left out,
+/// because they only test the protocol.
+fn fault_profile(rng: &mut Rng, duration: Duration) -> FaultProfile {
     let members = [3, 3, 5][rng.usize(0..3)];
-    let drawn = Weather::draw(rng, Some(members), None);
-    Weather {
-        storm_ns: duration.as_nanos() as u64,
+    let drawn = FaultProfile::draw(rng, Some(members), None);
+    FaultProfile {
+        faults_ns: duration.as_nanos() as u64,
         kill_every_ns: drawn.kill_every_ns.max(150 * MS),
         partition_every_ns: drawn.partition_every_ns.max(60 * MS),
         // A short log makes members catch up from snapshots.
@@ -233,7 +239,7 @@ fn fault_profile(rng: &mut Rng, duration: Duration) -> Weather {
         encode_ns_max: drawn.encode_ns_max.min(20 * MS),
         authenticated: false,
         grows: false,
-        gone_every_ns: 0,
+        host_loss_every_ns: 0,
         restore_every_ns: 0,
         playback_every_ns: 0,
         ..drawn

@@ -1,29 +1,32 @@
-//! The payload of a Prepare: when it was made, then one entry for each op of the batch, back to back.
+//! The payload of a Prepare: a timestamp, followed by one entry per op.
 //!
-//! The payload begins with `time_ms u64`: the group's time when the batch left. Replicas have no other
-//! clock for what they replicate (expiry), so all of them see the same time at the same op. An entry is
-//! `{client u64, request u64, command_bytes u16, part u16, parts u16, reserved [u8; 2]}` and the command. The
-//! number of entries is the number of ops, so a payload names no op itself: entry i of the batch
-//! `first..=last` is op `first + i`.
+//! The timestamp `time_ms u64` is the cluster time at which the leader sent the batch. It is the state
+//! machine's only clock, so all replicas see the same time at the same op. An entry is `{client u64, request
+//! u64, command_bytes u16, part u16, parts u16, reserved [u8; 2]}` and the command. Entries carry no op
+//! numbers: entry i of the batch `first..=last` is op `first + i`.
 //!
-//! A command that does not fit one batch is several ops in a row: `parts` of them, of which this is number
-//! `part`, from 0 ([`crate::core::large`]). Both are 0 where the entry holds all of its command.
+//! A command that does not fit one batch is split into `parts` consecutive ops, numbered by `part` from 0
+//! ([`crate::core::large`]). Both fields are 0 for an unfragmented command.
 //!
-//! An entry of client 0 without a command is a **no-op**: a leader puts one into the log to have an op of its
-//! own view there. It belongs to no session and changes nothing but the history and the clock. One with a command of four bytes names who
-//! **votes** from there on, bit by member, and is alone in its batch. One with parts **cancels** a write.
+//! Entries of client 0 belong to the protocol:
+//!
+//! - An empty command is a no-op, by which a leader gets an op of its own view into the log. It changes only
+//!   the history hash and the clock.
+//! - A four-byte command is the bitmap of the new voters, and is alone in its batch.
+//! - An encoded [`MemberAddress`] sets a member's address.
+//! - A fragment cancels a write.
 
-use super::fields::{MessageError, length, reserved, split};
-use super::place::Place;
+use super::address::MemberAddress;
+use super::fields::{MessageError, check_reserved, encode_length, split};
 use bytes::BufMut;
 use electrode::types::ReplicaSet;
 use zerocopy::byteorder::little_endian::{U16, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-/// Bytes that an entry takes besides its command.
+/// The length of an entry's header.
 pub const ENTRY_HEADER_BYTES: usize = size_of::<EntryHeader>();
 
-/// Bytes in front of the entries.
+/// The length of the batch header.
 pub const BATCH_HEADER_BYTES: usize = size_of::<BatchHeader>();
 
 const _: () = assert!(ENTRY_HEADER_BYTES == 24 && BATCH_HEADER_BYTES == 8);
@@ -45,18 +48,18 @@ struct EntryHeader {
     reserved: [u8; 2],
 }
 
-/// One op: a client's request as it stands in the log.
+/// One op in the log.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct BatchEntry<'a> {
-    /// Session of the client.
+    /// The client's session ID.
     pub client: u64,
     /// Number of the request within the session.
     pub request: u64,
-    /// What to execute, or a part of it.
+    /// The command, or one fragment of it.
     pub command: &'a [u8],
-    /// Which part, from 0.
+    /// The fragment's index, from 0.
     pub part: u16,
-    /// How many parts there are; 0 if this is all of it, else at least 2.
+    /// The number of fragments, at least 2, or 0 for an unfragmented command.
     pub parts: u16,
 }
 
@@ -67,34 +70,34 @@ impl<'a> BatchEntry<'a> {
     /// A no-op at which the history hash starts again.
     pub(crate) const RESTART_HISTORY: Self = BatchEntry::whole(0, 1, &[]);
 
-    /// A command in one op.
+    /// Creates an entry for an unfragmented command.
     pub const fn whole(client: u64, request: u64, command: &'a [u8]) -> Self {
         Self { client, request, command, part: 0, parts: 0 }
     }
 
-    /// Whether this does nothing.
+    /// Returns whether this is a no-op.
     pub fn is_no_op(&self) -> bool {
         self.client == 0 && self.command.is_empty()
     }
 
-    /// Who votes from this op on, if it says so.
+    /// Returns the new voters if this op changes them.
     pub fn voters(&self) -> Option<ReplicaSet> {
         let mask = u32::from_le_bytes(self.command.try_into().ok()?);
-        // Nobody is no answer.
+        // An empty set of voters is invalid.
         (self.client == 0 && self.parts == 0 && mask != 0).then(|| ReplicaSet::from_mask(mask))
     }
 
-    /// Where a member is from this op on, if it says so.
-    pub fn place(&self) -> Option<Place> {
-        (self.client == 0 && self.parts == 0).then(|| Place::parse(self.command))?
+    /// Returns a member's new address if this op sets one.
+    pub fn member_address(&self) -> Option<MemberAddress> {
+        (self.client == 0 && self.parts == 0).then(|| MemberAddress::parse(self.command))?
     }
 
-    /// Whether the request is complete with this op.
+    /// Returns whether this op completes its command.
     pub fn is_last_part(&self) -> bool {
         self.parts == 0 || self.part + 1 == self.parts
     }
 
-    /// Bytes that this entry takes.
+    /// Returns the encoded length.
     pub fn encoded_bytes(&self) -> usize {
         ENTRY_HEADER_BYTES + self.command.len()
     }
@@ -102,12 +105,12 @@ impl<'a> BatchEntry<'a> {
     /// Appends the entry to `out`.
     ///
     /// # Panics
-    /// If the command is longer than 65535 bytes; the leader refuses it long before.
+    /// Panics if the command exceeds 65535 bytes. The leader enforces a much lower limit.
     pub fn encode(&self, out: &mut impl BufMut) {
         let header = EntryHeader {
             client: self.client.into(),
             request: self.request.into(),
-            command_bytes: length("command", self.command).expect("the leader bounds commands"),
+            command_bytes: encode_length("command", self.command).expect("the leader bounds commands"),
             part: self.part.into(),
             parts: self.parts.into(),
             reserved: [0; 2],
@@ -117,28 +120,27 @@ impl<'a> BatchEntry<'a> {
     }
 }
 
-/// Appends what stands in front of the entries; `time_ms` is unix time.
+/// Appends the batch header. `time_ms` is Unix time.
 pub fn encode_header(time_ms: u64, out: &mut impl BufMut) {
     out.put_slice(BatchHeader { time_ms: time_ms.into() }.as_bytes());
 }
 
-/// Writes another time into a payload.
+/// Overwrites the timestamp of an encoded batch.
 ///
 /// # Panics
-/// If `payload` does not begin with what [`encode_header`] wrote.
+/// Panics if `payload` is shorter than the header.
 pub fn stamp(payload: &mut [u8], time_ms: u64) {
     let (header, _) = BatchHeader::mut_from_prefix(payload).expect("begins with its header");
     header.time_ms = time_ms.into();
 }
 
-/// The time of a payload and its entries in order. The first flaw of an entry is returned and ends the
-/// iteration.
+/// Returns a batch's timestamp and an iterator over its entries, which ends after the first error.
 pub fn open(payload: &[u8]) -> Result<(u64, Entries<'_>), MessageError> {
     let (header, rest) = split::<BatchHeader>("batch", payload)?;
     Ok((header.time_ms.get(), Entries { rest }))
 }
 
-/// Who votes from this batch on, if it says so.
+/// Returns the new voters if this batch changes them.
 pub fn voters(payload: &[u8]) -> Option<ReplicaSet> {
     if payload.len() != BATCH_HEADER_BYTES + ENTRY_HEADER_BYTES + size_of::<u32>() {
         return None;
@@ -146,19 +148,19 @@ pub fn voters(payload: &[u8]) -> Option<ReplicaSet> {
     open(payload).ok()?.1.next()?.ok()?.voters()
 }
 
-/// Iterator of [`open`].
+/// The iterator that [`open`] returns.
 #[derive(Clone, Debug)]
 pub struct Entries<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Entries<'a> {
-    fn take(&mut self) -> Result<BatchEntry<'a>, MessageError> {
+    fn parse_next(&mut self) -> Result<BatchEntry<'a>, MessageError> {
         let what = "batch entry";
         let (header, rest) = split::<EntryHeader>(what, self.rest)?;
-        reserved(what, header.reserved == [0; 2])?;
+        check_reserved(what, header.reserved == [0; 2])?;
         let (part, parts) = (header.part.get(), header.parts.get());
-        // One way to write each: what is whole has no parts.
+        // The encoding is canonical: an unfragmented command has `parts == 0`, never 1.
         if if parts == 0 { part > 0 } else { parts == 1 || part >= parts } {
             return Err(MessageError::Part { part, parts });
         }
@@ -181,7 +183,7 @@ impl<'a> Iterator for Entries<'a> {
         if self.rest.is_empty() {
             return None;
         }
-        let entry = self.take();
+        let entry = self.parse_next();
         if entry.is_err() {
             self.rest = &[];
         }
@@ -195,7 +197,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_flaw_ends_the_batch() {
+    fn iteration_ends_at_first_error() {
         let mut payload = Vec::new();
         encode_header(7, &mut payload);
         BatchEntry::whole(1, 1, b"one").encode(&mut payload);
@@ -206,8 +208,8 @@ mod tests {
         let (time_ms, read) = open(&payload).unwrap();
         assert_eq!(time_ms, 7);
         let read: Vec<_> = read.collect();
-        let flaw = MessageError::Length { what: "batch entry", declared: 4, actual: 3 };
-        assert_eq!(read, [Ok(BatchEntry::whole(1, 1, b"one")), Err(flaw)]);
+        let error = MessageError::Length { what: "batch entry", declared: 4, actual: 3 };
+        assert_eq!(read, [Ok(BatchEntry::whole(1, 1, b"one")), Err(error)]);
 
         payload[second + 16] = 3;
         payload[second + 22] = 1;
@@ -218,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_cannot_be_are_refused() {
+    fn invalid_fragment_numbers_are_rejected() {
         for (part, parts, good) in [
             (0, 0, true),
             (1, 0, false),

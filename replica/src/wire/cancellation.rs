@@ -6,12 +6,12 @@
 use bytes::{Buf, BufMut};
 
 use super::batch::BatchEntry;
-use super::message::Part;
+use super::message::Fragment;
 
-/// The part and the number of parts in the log entry.
+/// The fragment index and count that mark a log entry as a cancellation.
 const PARTS: (u16, u16) = (1, u16::MAX);
 
-/// No copy of this write may enter the log any more.
+/// A record that keeps all later copies of a write out of the log.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Cancellation {
     pub client: u64,
@@ -27,8 +27,8 @@ impl Cancellation {
     pub const CONFIRMED: &'static [u8] = b"cancelled";
     const BYTES: usize = 17;
 
-    pub fn request(client: u64, request: u64) -> Part<'static> {
-        Part {
+    pub fn request(client: u64, request: u64) -> Fragment<'static> {
+        Fragment {
             client,
             request,
             attempt: Self::ATTEMPT,

@@ -1,4 +1,4 @@
-//! Bytes of [`PeerMessage`]: the only place that knows bincode.
+//! The bincode encoding of [`PeerMessage`].
 //!
 //! These messages are rare, so they need no fixed layout; they do come from the network, so decoding is
 //! bounded ([`MESSAGE_BYTES_MAX`]) and strict (nothing may follow the message).
@@ -14,31 +14,30 @@ pub const MESSAGE_BYTES_MAX: usize = electrode::abi::JUMBO_BYTES_MAX;
 const CONFIG: Configuration<LittleEndian, Varint, Limit<MESSAGE_BYTES_MAX>> =
     bincode::config::standard().with_limit::<MESSAGE_BYTES_MAX>();
 
-/// Why bytes are no [`PeerMessage`].
+/// An error from decoding a [`PeerMessage`].
 #[derive(Debug, Error)]
 pub enum CodecError {
-    /// Longer than any message.
+    /// The input exceeds [`MESSAGE_BYTES_MAX`].
     #[error("peer message of {0} bytes exceeds the limit of {MESSAGE_BYTES_MAX}")]
     TooLong(usize),
-    /// Not what bincode writes.
+    /// The input is not valid bincode.
     #[error("malformed peer message: {0}")]
     Malformed(#[from] bincode::error::DecodeError),
-    /// Bytes behind the message.
+    /// The message is followed by extra bytes.
     #[error("{0} trailing bytes after a peer message")]
     Trailing(usize),
 }
 
-/// The whole datagram, tag first.
+/// Encodes a message, including its tag.
 pub fn encode(message: &PeerMessage) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(48);
     bytes.push(TAG_PEER);
-    bincode::serde::encode_into_std_write(message, &mut bytes, CONFIG)
-        .expect("bounded by who sends, written to memory");
+    bincode::serde::encode_into_std_write(message, &mut bytes, CONFIG).expect("writing to a Vec cannot fail");
     debug_assert!(bytes.len() <= MESSAGE_BYTES_MAX);
     bytes
 }
 
-/// Reads what follows the tag ([`crate::wire::message::Packet::Peer`]).
+/// Decodes the bytes after the tag ([`crate::wire::message::Packet::Peer`]).
 pub fn decode(bytes: &[u8]) -> Result<PeerMessage, CodecError> {
     if bytes.len() > MESSAGE_BYTES_MAX {
         return Err(CodecError::TooLong(bytes.len()));
@@ -50,7 +49,7 @@ pub fn decode(bytes: &[u8]) -> Result<PeerMessage, CodecError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::Electorate;
+    use crate::core::Voters;
     use crate::wire::message::Packet;
     use crate::wire::peer::{Refusal, ViewStart, Vote};
     use bytes::Bytes;
@@ -102,11 +101,11 @@ mod tests {
             PeerMessage::AskFingerprint { op: OpNumber(300) },
             PeerMessage::Met { incarnation: 1, life: u32::MAX, in_view: View(7), held: OpNumber(300) },
             PeerMessage::Remembers { life: u32::MAX },
-            PeerMessage::Voters { who: Electorate::founders(32), members: 32 },
+            PeerMessage::Voters { who: Voters::initial(32), members: 32 },
             PeerMessage::DoViewChangeAmong {
                 view: View(1 << 40),
                 vote: Vote { last_normal_view: View(6), last_op: OpNumber(u64::MAX), commit: OpNumber(3) },
-                who: Electorate::founders(32),
+                who: Voters::initial(32),
             },
         ]
     }
@@ -114,9 +113,9 @@ mod tests {
     const START: ViewStart =
         ViewStart { origin: View(5), length: OpNumber(300), last_op: OpNumber(301), commit: OpNumber(299) };
 
-    /// A batch of the largest size that a Prepare may have can be sent on by state transfer.
+    /// State transfer must be able to forward the largest batch that a Prepare can carry.
     #[test]
-    fn the_largest_batch_fits_beside_what_describes_it() {
+    fn largest_batch_and_chunk_fit_one_datagram() {
         let config = crate::core::ReplicaConfig::new(ReplicaId(0), 3, 1, 0);
         let payload = Bytes::from(vec![0xff; config.batch_bytes_max()]);
         let (view, first, last) = (View(u64::MAX), OpNumber(u64::MAX), OpNumber(u64::MAX));
@@ -143,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_datagram_of_unreasonable_length_is_not_even_read() {
+    fn oversized_message_is_rejected() {
         assert!(matches!(decode(&[0; MESSAGE_BYTES_MAX + 1]), Err(CodecError::TooLong(_))));
     }
 

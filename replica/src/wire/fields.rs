@@ -1,26 +1,26 @@
-//! What all layouts have: a fixed part, lengths, reserved bytes; and why one was not understood.
+//! Parsing helpers for fixed headers, length fields and reserved bytes, and their error type.
 
 use thiserror::Error;
 use zerocopy::byteorder::little_endian::U16;
 use zerocopy::{FromBytes, Immutable, KnownLayout, Unaligned};
 
-/// Why a datagram (or a batch) was not understood.
+/// An error from parsing or encoding a datagram or a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum MessageError {
-    /// No tag.
+    /// The datagram is empty.
     #[error("empty datagram")]
     Empty,
-    /// A tag that no version of this program sends.
+    /// The first byte is not a known tag.
     #[error("unknown tag {0}")]
     UnknownTag(u8),
-    /// The fixed part is cut short.
+    /// The input ends too early.
     #[error("{what} needs {need} bytes, but has {have}")]
     Truncated {
         /// What was being read.
         what: &'static str,
-        /// Bytes that it takes.
+        /// The required length.
         need: usize,
-        /// Bytes that were left.
+        /// The available length.
         have: usize,
     },
     /// A length field disagrees with the datagram.
@@ -30,7 +30,7 @@ pub enum MessageError {
         what: &'static str,
         /// The length field.
         declared: usize,
-        /// What is there.
+        /// The actual length.
         actual: usize,
     },
     /// Reserved bytes are not zero.
@@ -39,23 +39,23 @@ pub enum MessageError {
     /// A reply status that does not exist.
     #[error("unknown reply status {0}")]
     UnknownStatus(u8),
-    /// A part of a command that cannot be.
+    /// A fragment's index or count is invalid.
     #[error("invalid fragment {part} of {parts}")]
     Part {
-        /// Its number, from 0.
+        /// The index, from 0.
         part: u16,
-        /// How many there are.
+        /// The number of fragments.
         parts: u16,
     },
-    /// A part that is not within its whole.
+    /// A fragment is empty or exceeds the total length.
     #[error("fragment at offset {offset} is out of bounds for {total_bytes} bytes")]
     Beyond {
-        /// Where it begins.
+        /// The fragment's offset.
         offset: u32,
-        /// Length of the whole.
+        /// The total length.
         total_bytes: u32,
     },
-    /// Too long for its length field.
+    /// A value is too long for its length field.
     #[error("{what} of {bytes} bytes does not fit its 16-bit length")]
     TooLong {
         /// What was being written.
@@ -65,7 +65,7 @@ pub enum MessageError {
     },
 }
 
-/// The fixed part `T` at the front of `bytes`, and what follows it.
+/// Splits `bytes` into a header `T` and the rest.
 pub(super) fn split<'a, T>(what: &'static str, bytes: &'a [u8]) -> Result<(&'a T, &'a [u8]), MessageError>
 where
     T: FromBytes + KnownLayout + Immutable + Unaligned,
@@ -81,18 +81,18 @@ pub(super) fn is_zero(padding: &[u8]) -> bool {
     padding.iter().all(|byte| *byte == 0)
 }
 
-pub(super) fn reserved(what: &'static str, zero: bool) -> Result<(), MessageError> {
+pub(super) fn check_reserved(what: &'static str, zero: bool) -> Result<(), MessageError> {
     if zero { Ok(()) } else { Err(MessageError::Reserved(what)) }
 }
 
-pub(super) fn length(what: &'static str, bytes: &[u8]) -> Result<U16, MessageError> {
+pub(super) fn encode_length(what: &'static str, bytes: &[u8]) -> Result<U16, MessageError> {
     match u16::try_from(bytes.len()) {
         Ok(length) => Ok(length.into()),
         Err(_) => Err(MessageError::TooLong { what, bytes: bytes.len() }),
     }
 }
 
-pub(super) fn exact(what: &'static str, declared: u16, rest: &[u8]) -> Result<(), MessageError> {
+pub(super) fn check_length(what: &'static str, declared: u16, rest: &[u8]) -> Result<(), MessageError> {
     let declared = usize::from(declared);
     if declared == rest.len() {
         Ok(())

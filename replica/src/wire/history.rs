@@ -1,9 +1,9 @@
-//! What a member knows about the group's log, whether or not it holds that part (D17), and which recovery it continues (D13).
+//! A member's knowledge of the group's commits and view starts (D17), and the timeline that a recovery begins (D13).
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use serde::{Deserialize, Serialize};
 
-/// The view starts that a history keeps. With these, it fits a disk sector and a small datagram.
+/// The number of view starts that a history keeps, so that it fits a disk sector and a small datagram.
 pub(crate) const VIEWS_MAX: usize = 16;
 
 /// The end of a log: an op in the log of a view's leader. Logs rank in this order.
@@ -14,7 +14,7 @@ pub(crate) struct Position {
 }
 
 impl Position {
-    /// Whether a log that ends here can hold what is `committed`.
+    /// Returns whether a log that ends here can contain the `committed` position.
     pub fn covers(self, committed: Self) -> bool {
         self.view >= committed.view && self.op >= committed.op
     }
@@ -30,7 +30,7 @@ pub(crate) struct StartedView {
     pub id: u32,
 }
 
-/// Facts that stay true, so a member may lose some, and may take more from any peer.
+/// Known commits and view starts. They never become false, so it is safe to lose some, or to merge those of any peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct History {
     /// An op that was ordered and committed in this view. Every later view starts with a log that covers it.
@@ -42,7 +42,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Whether a view was started twice, or without a committed op.
+    /// Returns whether `start` would start a view twice, or without a committed op.
     pub fn rules_out(&self, start: StartedView) -> bool {
         let is_other = |known: &StartedView| {
             known.view == start.view && known.id != start.id && known.id.min(start.id) != 0
@@ -51,7 +51,7 @@ impl History {
             || self.views.iter().any(is_other)
     }
 
-    /// Whether the two cannot describe the same log.
+    /// Returns whether the two histories cannot describe the same log.
     pub fn conflicts_with(&self, other: &Self) -> bool {
         !self.committed.covers(other.committed) && !other.committed.covers(self.committed)
             || other.views.iter().any(|start| self.rules_out(*start))
@@ -75,13 +75,13 @@ impl History {
         other.views.iter().for_each(|start| self.add(*start));
     }
 
-    /// The last view that is known to have started.
+    /// Returns the last view that is known to have started.
     pub fn last_view(&self) -> Option<View> {
         let of_commit = (self.committed.op > OpNumber(0)).then_some(self.committed.view);
         self.views.last().map(|start| start.view).max(of_commit)
     }
 
-    /// The last op of a log that is known to be committed.
+    /// Returns the last op of a log that is known to be committed.
     pub fn committed_in(&self, log: Position) -> OpNumber {
         let ancestor = self.views.iter().rfold(self.committed, |end, start| {
             if end.view > log.view && start.view == end.view { start.origin } else { end }

@@ -41,13 +41,13 @@ pub(crate) enum Phase {
 }
 
 impl Identity {
-    /// Whether the directory holds no op and cannot vote in an existing group.
+    /// Returns whether the directory holds no op and cannot vote in an existing group.
     pub(crate) fn is_blank(&self) -> bool {
         self.log.last_op == OpNumber(0)
             && (self.phase == Phase::New || self.log.state == LogState::Incomplete)
     }
 
-    /// The last timeline in which it knows of a commit.
+    /// Returns the last timeline in which the member knows of a commit.
     pub(crate) fn committed_timeline(&self) -> u64 {
         if self.history.committed.view >= self.timeline.view {
             self.timeline.id
@@ -56,7 +56,7 @@ impl Identity {
         }
     }
 
-    /// Whether its log belongs to this timeline, or leads up to it.
+    /// Returns whether the member's log belongs to this timeline, or leads up to it.
     pub(crate) fn is_on(&self, timeline: u64) -> bool {
         [self.timeline.id, self.committed_timeline()].contains(&timeline)
     }
@@ -70,7 +70,7 @@ impl Identity {
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct KnownStart {
-    /// 0 if the two never met.
+    /// 0 if the two never completed a handshake.
     pub incarnation: u32,
     /// 0 if one of the two ran a release without start IDs.
     pub id: u64,
@@ -81,7 +81,7 @@ pub(crate) struct KnownStart {
 /// What a peer expects a member's directory to hold (D7).
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Expectation {
-    /// 0 if the two never met.
+    /// 0 if the two never completed a handshake.
     pub storage_id: u32,
     pub start: KnownStart,
     /// An op that the member has acknowledged, in `view` at the latest.
@@ -100,7 +100,7 @@ pub struct Introduction {
     pub(crate) accepts: bool,
     pub(crate) identity: Identity,
     pub(crate) info: PeerInfo,
-    /// `None` if the receiver is admitted already, or can have promised nothing.
+    /// `None` if the receiver is admitted already, or cannot have voted or acknowledged.
     pub(crate) expects: Option<Expectation>,
 }
 

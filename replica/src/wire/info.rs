@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::voters::Electorate;
+use super::voters::Voters;
 
 /// A protocol version (M8). A group's version never decreases, and every member has to support it.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -46,18 +46,18 @@ pub struct PeerInfo {
     pub(crate) is_new: bool,
     /// Its Unix time in milliseconds, or 0, and the largest state that it can hold.
     pub(crate) host: Option<(u64, u64)>,
-    /// The longest payload that reaches it in one piece.
+    /// The longest payload that its path MTU allows.
     pub(crate) payload_bytes: Option<u32>,
     /// How long it withholds its vote after hearing the leader (L12), or 0.
     pub(crate) lease_grant_ns: u64,
     /// It accepts several Prepares in one GSO batch (F12).
     pub(crate) accepts_gso: bool,
     /// The voters that it has applied, and how many members it knows.
-    pub(crate) voters: Option<(Electorate, u8)>,
+    pub(crate) voters: Option<(Voters, u8)>,
 }
 
 impl PeerInfo {
-    /// The part that is still true if the message is reordered or replayed.
+    /// Returns only the fields that stay true if the message is reordered or replayed.
     pub(crate) fn lasting(self) -> Self {
         Self { is_new: false, host: None, payload_bytes: None, ..self }
     }

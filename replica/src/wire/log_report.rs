@@ -5,13 +5,13 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use serde::{Deserialize, Serialize};
 
 use super::history::Position;
-use super::voters::Electorate;
+use super::voters::Voters;
 
 /// Whether a log holds everything that its replica acknowledged.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum LogState {
-    /// It does.
+    /// The log is complete.
     Intact,
     /// Its tail is unreadable. That is usually a write that a power loss interrupted before it was acknowledged.
     Uncertain,
@@ -30,7 +30,7 @@ pub struct LogReport {
     /// Its last op.
     pub last_op: OpNumber,
     /// The voters according to this log.
-    pub voters: Electorate,
+    pub voters: Voters,
 }
 
 impl LogReport {
@@ -45,9 +45,9 @@ impl LogReport {
 
 /// The logs that members have reported.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Survey([Option<LogReport>; MEMBERS_MAX]);
+pub(crate) struct LogReports([Option<LogReport>; MEMBERS_MAX]);
 
-impl Survey {
+impl LogReports {
     pub(crate) fn add(&mut self, member: ReplicaId, report: LogReport) {
         self.0[member.index()] = Some(report);
     }
@@ -64,14 +64,14 @@ impl Survey {
         self.reports().filter_map(|(member, log)| (log.state == LogState::Intact).then_some(member)).collect()
     }
 
-    /// The best log of these members. Ties go by ID, so that all members agree.
-    pub(crate) fn best(&self, of: ReplicaSet) -> Option<(ReplicaId, LogReport)> {
-        let reports = self.reports().filter(|(member, _)| of.contains(*member));
+    /// Returns the best log among `members`. Ties go by ID, so that all members agree.
+    pub(crate) fn best(&self, members: ReplicaSet) -> Option<(ReplicaId, LogReport)> {
+        let reports = self.reports().filter(|(member, _)| members.contains(*member));
         reports.max_by_key(|(member, log)| (log.view, log.last_op, *member))
     }
 
-    /// The configurations that a view change may use. They differ while only a non-voter holds the last membership change.
-    fn configurations(&self) -> impl Iterator<Item = Electorate> {
+    /// Returns the configurations that a view change may use. They differ while only a learner holds the last membership change.
+    fn configurations(&self) -> impl Iterator<Item = Voters> {
         let newest = self.best(self.reported()).map(|(_, log)| log.voters);
         let of_voters = newest.and_then(|newest| self.best(newest.voters())).map(|(_, log)| log.voters);
         newest.into_iter().chain(of_voters)

@@ -1,28 +1,28 @@
-//! Datagrams of the application: what a client and a replica say to each other, as fixed little-endian
-//! structs in front of variable bytes. The first byte is a tag.
+//! The payloads that clients and replicas exchange. Each starts with a tag byte, in a fixed little-endian header.
 //!
-//! | tag | datagram | fixed part | then |
+//! | tag | message | header | body |
 //! |---|---|---|---|
 //! | 1 | client request | 24 bytes | command |
 //! | 2 | client reply | 32 bytes | result |
-//! | 3 | replica to replica | 1 byte | [`crate::wire::peer::PeerMessage`], see [`crate::wire::codec`] |
-//! | 4 | status request | 16 bytes | zeros: room for the reply |
+//! | 3 | peer message | 1 byte | see [`crate::wire::codec`] |
+//! | 4 | status request | 16 bytes | padding |
 //! | 5 | status reply | 16 bytes | JSON |
-//! | 6 | part of a command or a result | 32 bytes | the part |
-//! | 7 | so much of it is there | 24 bytes | |
-//! | 8 | question for the state | 40 bytes | zeros: room for the answer |
-//! | 9 | part of the state | 40 bytes | the part |
-//! | 10 | wish that a member votes, or does not | 16 bytes | zeros: room for the answer |
-//! | 11 | how that stands | 16 bytes | text |
-//! | 12 | wish that a member is at an address, or question for all | 29 bytes | zeros: room for the answer |
-//! | 13 | who votes, and where members are | 22 bytes | address and port of each |
-//! | 14 | row of reads | 24 bytes | client requests, then zeros: room for the answer |
-//! | 15 | a kernel's answer to all of them | 32 bytes | of each reply its first 8 bytes and the result |
-//! | 16, 17 | recovery request and response, parsed in `wire::recovery` | 128 bytes | |
-//! | 18 | conditional write, parsed in `conditional` | 32 bytes | client request or part |
+//! | 6 | fragment of a command or result | 32 bytes | data |
+//! | 7 | fragment ack | 24 bytes | |
+//! | 8 | snapshot request | 40 bytes | padding |
+//! | 9 | snapshot chunk | 40 bytes | data |
+//! | 10 | request to promote or demote | 16 bytes | padding |
+//! | 11 | status of a membership change | 16 bytes | text |
+//! | 12 | request to set an address or list members | 29 bytes | padding |
+//! | 13 | member list | 22 bytes | addresses |
+//! | 14 | read batch | 24 bytes | client requests, padding |
+//! | 15 | read batch reply, from the kernel | 32 bytes | 8 bytes and the result for each read |
+//! | 16, 17, 24, 25 | administrative messages | 1 byte | see `wire::recovery` |
+//! | 18 | conditional write | 32 bytes | client request or fragment |
 //!
-//! Anybody can send a datagram, so parsing is strict: every byte is accounted for, reserved bytes are zero,
-//! and whatever does not fit is a [`MessageError`] that says what was wrong. Nothing here allocates.
+//! Zero padding makes a request as long as its response, so a forged source address amplifies nothing. The
+//! input is untrusted, so parsing is strict: lengths must match and reserved bytes must be zero. Parsing does
+//! not allocate.
 
 use bytes::BufMut;
 use electrode::types::{ReplicaId, View};
@@ -30,24 +30,29 @@ use zerocopy::byteorder::little_endian::{U16, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 mod conditional;
-mod copy;
-mod part;
-mod roster;
-mod row;
+mod fragment;
+mod member_list;
+mod read_batch;
 mod sack;
+mod snapshot;
 #[cfg(test)]
 mod tests;
 mod vote;
 
 pub use super::fields::MessageError;
-use super::fields::{exact, is_zero, length, reserved, split};
+use super::fields::{check_length, check_reserved, encode_length, is_zero, split};
 pub(crate) use conditional::Conditions;
-pub use copy::{COPY_HEADER_BYTES, CopyPart, GetCopy};
-pub use part::{Have, PART_HEADER_BYTES, Part, WINDOW_PARTS, checksum, window, window_end};
-pub use roster::{ChangePlace, Roster};
-pub use row::{Row, RowReply};
+pub use fragment::{
+    FRAGMENT_HEADER_BYTES, Fragment, FragmentAck, WINDOW_FRAGMENTS, checksum, window, window_end,
+};
+pub use member_list::{ChangeAddress, MemberList};
+pub use read_batch::{ReadBatch, ReadBatchReply};
 pub(crate) use sack::Sack;
-pub use vote::{CHANGE_VOTE_BYTES, ChangeVote, Standing, VoteAnswer};
+pub use snapshot::{CHUNK_HEADER_BYTES, SnapshotChunk, SnapshotRequest};
+pub use vote::{CHANGE_VOTE_BYTES, ChangeReply, ChangeStatus, ChangeVote};
+
+#[doc(hidden)]
+pub use crate::compat::wire_message::*;
 
 /// First byte of a client request.
 pub const TAG_CLIENT_REQUEST: u8 = 1;
@@ -59,54 +64,53 @@ pub const TAG_PEER: u8 = 3;
 pub const TAG_STATUS_REQUEST: u8 = 4;
 /// First byte of a status reply.
 pub const TAG_STATUS_REPLY: u8 = 5;
-/// First byte of a part.
-pub const TAG_PART: u8 = 6;
-/// First byte of a word about parts.
-pub const TAG_HAVE: u8 = 7;
-/// First byte of a question for the state.
-pub const TAG_GET_COPY: u8 = 8;
-/// First byte of a part of the state.
-pub const TAG_COPY: u8 = 9;
-/// First byte of a wish to change who votes.
+/// First byte of a fragment.
+pub const TAG_FRAGMENT: u8 = 6;
+/// First byte of a fragment ack.
+pub const TAG_FRAGMENT_ACK: u8 = 7;
+/// First byte of a snapshot request.
+pub const TAG_SNAPSHOT_REQUEST: u8 = 8;
+/// First byte of a snapshot chunk.
+pub const TAG_SNAPSHOT_CHUNK: u8 = 9;
+/// First byte of a request to promote or demote a member.
 pub const TAG_CHANGE_VOTE: u8 = 10;
-/// First byte of the answer.
-pub const TAG_VOTE_CHANGE: u8 = 11;
-/// First byte of a wish that a member is somewhere.
-pub const TAG_CHANGE_PLACE: u8 = 12;
+/// First byte of the status of a membership change.
+pub const TAG_CHANGE_REPLY: u8 = 11;
+/// First byte of a request to set a member's address.
+pub const TAG_CHANGE_ADDRESS: u8 = 12;
 /// First byte of a list of members.
-pub const TAG_ROSTER: u8 = 13;
-/// First byte of a row of reads.
-pub const TAG_ROW: u8 = 14;
-/// First byte of the answer.
-pub const TAG_ROW_REPLY: u8 = 15;
+pub const TAG_MEMBER_LIST: u8 = 13;
+/// First byte of a read batch.
+pub const TAG_READ_BATCH: u8 = 14;
+/// First byte of a read batch reply.
+pub const TAG_READ_BATCH_REPLY: u8 = 15;
 
-/// Set in the numbers of reads, which are counted apart from writes: the group does not remember them.
+/// Marks the request number of a read. Reads are numbered separately, because the client table does not record them.
 pub const READ: u64 = 1 << 63;
-/// Set as well in those of reads that whoever is asked answers from what it has, which may be old. The first release does not know it, and
-/// answers as if it were not there.
+/// Additionally marks a read that any member may serve from its possibly stale state. Release 0.1.0 ignores this bit.
 pub const LOCAL: u64 = 1 << 62;
 
-/// Fixed part of a client request.
+/// The length of a client request's header.
 pub const REQUEST_HEADER_BYTES: usize = size_of::<RequestHeader>();
-/// Fixed part of a client reply.
+/// The length of a client reply's header.
 pub const REPLY_HEADER_BYTES: usize = size_of::<ReplyHeader>();
 
-/// Room that a message between replicas takes beside the batch or the bytes that it carries.
-pub const PEER_MESSAGE_ROOM: usize = 44;
-/// Most that a command travels behind: as the only entry of a batch in a message between replicas. A reply's
-/// header is smaller, so whatever can be stored can be read back.
-pub const TRAVEL_BYTES: usize =
-    PEER_MESSAGE_ROOM + crate::wire::batch::ENTRY_HEADER_BYTES + crate::wire::batch::BATCH_HEADER_BYTES;
+/// The maximum overhead of a peer message that carries a batch or a chunk.
+pub const PEER_MESSAGE_OVERHEAD: usize = 44;
+/// The maximum overhead of a command: that of a single-entry batch in a peer message. A reply's header is
+/// smaller, so any value that can be written can be read back.
+pub const COMMAND_OVERHEAD: usize =
+    PEER_MESSAGE_OVERHEAD + crate::wire::batch::ENTRY_HEADER_BYTES + crate::wire::batch::BATCH_HEADER_BYTES;
 
-/// Longest command of one op, or part of a longer one, where one datagram holds `payload_bytes_max`.
+/// Returns the longest command, or fragment of one, that fits an op with the given payload limit.
 pub const fn part_bytes_max(payload_bytes_max: usize) -> usize {
-    payload_bytes_max.saturating_sub(TRAVEL_BYTES)
+    payload_bytes_max.saturating_sub(COMMAND_OVERHEAD)
 }
 
 // A full batch still fits a datagram and a log slot when it is encrypted.
-const _: () = assert!(PEER_MESSAGE_ROOM >= electrode::auth::PREPARE_OVERHEAD_BYTES);
+const _: () = assert!(PEER_MESSAGE_OVERHEAD >= electrode::auth::PREPARE_OVERHEAD_BYTES);
 const _: () = assert!(REQUEST_HEADER_BYTES == 24 && REPLY_HEADER_BYTES == 32);
-const _: () = assert!(REPLY_HEADER_BYTES <= TRAVEL_BYTES && REQUEST_HEADER_BYTES <= TRAVEL_BYTES);
+const _: () = assert!(REPLY_HEADER_BYTES <= COMMAND_OVERHEAD && REQUEST_HEADER_BYTES <= COMMAND_OVERHEAD);
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
@@ -142,21 +146,19 @@ struct StatusHeader {
     nonce: U64,
 }
 
-/// A client asks for a command to be executed once.
+/// A request to execute a command at most once.
 ///
-/// A session is a random `client` number; its requests are numbered from 1, and a new one is sent only once
-/// the previous one was answered. A client that gives up on an answer cannot know whether the command was
-/// executed; it starts a new session.
+/// A session has a random `client` ID, numbers its requests from 1, and sends one at a time. A client that
+/// gives up on a write cannot know its outcome, and starts a new session.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct ClientRequest<'a> {
-    /// Session.
+    /// The session ID.
     pub client: u64,
     /// Number within the session, from 1.
     pub request: u64,
-    /// Which copy of it this is, from 1. The answer echoes it, so that a client knows which copies were turned
-    /// down.
+    /// The transmission's number, from 1. The reply echoes it, so that the client knows which attempts were refused.
     pub attempt: u16,
-    /// What to execute ([`crate::StateMachine::apply`]).
+    /// The command ([`crate::StateMachine::apply`]) or query.
     pub command: &'a [u8],
 }
 
@@ -164,13 +166,13 @@ impl<'a> ClientRequest<'a> {
     fn parse(bytes: &'a [u8]) -> Result<Self, MessageError> {
         let what = "client request";
         let (header, command) = split::<RequestHeader>(what, bytes)?;
-        reserved(what, header.reserved0 == 0 && header.reserved1 == [0; 2])?;
-        exact(what, header.command_bytes.get(), command)?;
+        check_reserved(what, header.reserved0 == 0 && header.reserved1 == [0; 2])?;
+        check_length(what, header.command_bytes.get(), command)?;
         let (client, request) = (header.client.get(), header.request.get());
         Ok(Self { client, request, attempt: header.attempt.get(), command })
     }
 
-    /// Makes another copy of an encoded datagram.
+    /// Overwrites the attempt number of an encoded request.
     pub fn set_attempt(datagram: &mut [u8], attempt: u16) {
         if let Ok((header, _)) = RequestHeader::mut_from_prefix(datagram) {
             header.attempt = attempt.into();
@@ -182,7 +184,7 @@ impl<'a> ClientRequest<'a> {
         let header = RequestHeader {
             tag: TAG_CLIENT_REQUEST,
             reserved0: 0,
-            command_bytes: length("command", self.command)?,
+            command_bytes: encode_length("command", self.command)?,
             attempt: self.attempt.into(),
             reserved1: [0; 2],
             client: self.client.into(),
@@ -194,26 +196,24 @@ impl<'a> ClientRequest<'a> {
     }
 }
 
-/// How a request ended.
+/// The outcome of a request.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum ReplyStatus {
     /// Executed; the result follows.
     Ok = 0,
-    /// Nothing was done: ask `leader`.
+    /// Not executed. Resend to `leader`.
     NotLeader = 1,
-    /// Nothing was done: too much is in flight, or the group is still forming. Try again.
+    /// Not executed, because the leader is overloaded or the group is still forming.
     TryAgain = 2,
-    /// Nothing was done and never will be: the command makes no sense or is too long.
+    /// Rejected, for example because the command is malformed or too long.
     BadRequest = 3,
-    /// The session is not known (any more), so it is not known whether this request was executed before.
-    /// Nothing was done now. Start a new session.
+    /// Not executed now, but the session is not in the client table, so an earlier attempt may have been. Start a new session.
     SessionUnknown = 4,
-    /// The request was executed and its result does not fit: its length (u32) and
-    /// its checksum (u64) follow. The leader keeps it for a
-    /// while; it is asked for with a [`Have`] and comes in parts.
+    /// Executed, with a result that does not fit a datagram. Its length (u32) and checksum (u64) follow. The
+    /// leader keeps it for a while, and the client requests its fragments with [`Have`].
     Large = 5,
-    /// The session has asked for something later since, so this request's result is not kept any more.
+    /// The session has sent a later request, so this result is no longer stored.
     Stale = 6,
 }
 
@@ -232,24 +232,24 @@ impl ReplyStatus {
     }
 }
 
-/// The answer to a [`ClientRequest`].
+/// The reply to a [`ClientRequest`].
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct ClientReply<'a> {
-    /// How it ended.
+    /// The outcome.
     pub status: ReplyStatus,
     /// Leader of `view`: where to send the next request.
     pub leader: ReplicaId,
     /// View of the replica that answers. In `Ok` and `Large` for a conditional write, its commit number instead.
     pub view: View,
-    /// Session.
+    /// The session ID.
     pub client: u64,
     /// Request that this answers.
     pub request: u64,
-    /// If nothing was done: the copy that this is said of.
+    /// The attempt that was refused, if the request was not executed.
     pub attempt: u16,
-    /// Result of the command ([`crate::StateMachine::apply`]) if `Ok`, what it is like if
-    /// `Large`, why if `BadRequest` ([`Self::FULL`]) or `TryAgain` ([`Self::BUSY`], [`Self::ALONE`]),
-    /// [where members are](crate::wire::place::Places) if `NotLeader`, else empty.
+    /// For `Ok`, the result; for `Large`, its length and checksum; for `BadRequest` and `TryAgain`, a reason
+    /// such as [`Self::FULL`]; for `NotLeader`, the [member
+    /// addresses](crate::wire::address::MemberAddresses).
     pub result: &'a [u8],
 }
 
@@ -257,8 +257,8 @@ impl<'a> ClientReply<'a> {
     fn parse(bytes: &'a [u8]) -> Result<Self, MessageError> {
         let what = "client reply";
         let (header, result) = split::<ReplyHeader>(what, bytes)?;
-        reserved(what, header.reserved0 == 0)?;
-        exact(what, header.result_bytes.get(), result)?;
+        check_reserved(what, header.reserved0 == 0)?;
+        check_length(what, header.result_bytes.get(), result)?;
         Ok(Self {
             status: ReplyStatus::from_wire(header.status)?,
             leader: ReplicaId(header.leader),
@@ -270,8 +270,7 @@ impl<'a> ClientReply<'a> {
         })
     }
 
-    /// What a `BadRequest` says beside it if the write makes sense, and the state is as large as a member can hold. A client of
-    /// the first release does not look at it.
+    /// In a `BadRequest`: the write is valid, but the state has reached its size limit. Clients of release 0.1.0 ignore this.
     pub const FULL: &'static [u8] = b"full";
 
     /// In a `BadRequest`: the write's view has ended, and no copy of the write was or will be applied.
@@ -279,25 +278,25 @@ impl<'a> ClientReply<'a> {
 
     /// In a `BadRequest`, followed by the cause: the state machine could not run the query.
     pub(crate) const READ_FAILED: &'static [u8] = b"failed: ";
-    /// What a `TryAgain` says beside it: too many requests are under way.
+    /// In a `TryAgain`: too many requests are in flight.
     pub const BUSY: &'static [u8] = b"busy";
 
-    /// Likewise: too few members answer their leader.
-    pub const ALONE: &'static [u8] = b"alone";
+    /// In a `TryAgain`: the leader cannot reach a quorum.
+    pub const NO_QUORUM: &'static [u8] = b"alone";
 
-    /// Whether the state has no room for the write.
+    /// Returns whether the write was refused because of the state's size limit.
     pub fn is_full(&self) -> bool {
         self.status == ReplyStatus::BadRequest && self.result == Self::FULL
     }
 
-    /// Length and checksum of the result that waits at the leader.
+    /// Returns the length and checksum of the result that a `Large` reply announces.
     pub fn large(&self) -> Option<(usize, u64)> {
         let (bytes, checksum) =
             self.result.split_first_chunk().filter(|_| self.status == ReplyStatus::Large)?;
         Some((u32::from_le_bytes(*bytes) as usize, u64::from_le_bytes(checksum.try_into().ok()?)))
     }
 
-    /// What [`Self::large`] reads.
+    /// Encodes the body of a `Large` reply.
     pub fn describe_large(result: &[u8]) -> [u8; 12] {
         let mut description = [0; 12];
         description[..4].copy_from_slice(&(result.len() as u32).to_le_bytes());
@@ -305,7 +304,7 @@ impl<'a> ClientReply<'a> {
         description
     }
 
-    /// Length of the datagram.
+    /// Returns the encoded length.
     pub fn encoded_bytes(&self) -> usize {
         REPLY_HEADER_BYTES + self.result.len()
     }
@@ -313,14 +312,14 @@ impl<'a> ClientReply<'a> {
     /// Appends the datagram to `out`.
     ///
     /// # Panics
-    /// If the result is longer than 65535 bytes; a state machine returns no more than it was given.
+    /// Panics if the result exceeds 65535 bytes.
     pub fn encode(&self, out: &mut impl BufMut) {
         let header = ReplyHeader {
             tag: TAG_CLIENT_REPLY,
             status: self.status as u8,
             leader: self.leader.0,
             reserved0: 0,
-            result_bytes: length("result", self.result).expect("results are bounded by commands"),
+            result_bytes: encode_length("result", self.result).expect("results are bounded by commands"),
             attempt: self.attempt.into(),
             view: self.view.0.into(),
             client: self.client.into(),
@@ -331,44 +330,43 @@ impl<'a> ClientReply<'a> {
     }
 }
 
-/// A datagram, told apart by its tag.
+/// A parsed payload.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Packet<'a> {
     /// Client to replica.
     Request(ClientRequest<'a>),
     /// Replica to client.
     Reply(ClientReply<'a>),
-    /// Client to leader: of a command. Leader to client: of a result.
-    Part(Part<'a>),
-    /// Leader to client: of the command. Client to leader: of the result.
-    Have(Have),
-    /// Client to any member: of the state.
-    GetCopy(GetCopy),
-    /// The answer.
-    Copy(CopyPart<'a>),
-    /// Operator to leader: who is to vote.
+    /// A fragment of a command (to the leader) or of a result (to the client).
+    Part(Fragment<'a>),
+    /// An ack for the fragments of a command (to the client) or of a result (to the leader).
+    Have(FragmentAck),
+    /// Client to any member: requests a snapshot chunk.
+    GetCopy(SnapshotRequest),
+    /// Member to client: a snapshot chunk.
+    Copy(SnapshotChunk<'a>),
+    /// Operator to leader: promotes or demotes a member.
     ChangeVote(ChangeVote),
-    /// The answer.
-    VoteAnswer(VoteAnswer<'a>),
-    /// Operator to leader: where a member is to be.
-    ChangePlace(ChangePlace),
-    /// Member to whoever asked.
-    Roster(Roster<'a>),
+    /// Member to operator: the status of a membership change.
+    VoteAnswer(ChangeReply<'a>),
+    /// Operator to leader: sets a member's address.
+    ChangePlace(ChangeAddress),
+    /// Member to operator: the member list.
+    Roster(MemberList<'a>),
     /// Client to leader: several reads.
-    Row(Row<'a>),
+    Row(ReadBatch<'a>),
     /// The leader's kernel to the client.
-    RowReply(RowReply<'a>),
+    RowReply(ReadBatchReply<'a>),
     /// Replica to replica; the bytes behind the tag, for [`crate::wire::codec::decode`].
     Peer(&'a [u8]),
-    /// Anybody to replica: how are you? As long as the reply may be: who is asked in a stranger's name sends the
-    /// stranger no more than it was sent.
+    /// Client to replica: requests its status. The reply is no longer than the request, to prevent amplification.
     StatusRequest {
         /// Echoed in the reply.
         nonce: u64,
         /// Length of the request.
         bytes: usize,
     },
-    /// Replica to whoever asked.
+    /// Replica to client: its status.
     StatusReply {
         /// From the request.
         nonce: u64,
@@ -378,37 +376,37 @@ pub enum Packet<'a> {
 }
 
 impl<'a> Packet<'a> {
-    /// Reads one datagram.
+    /// Parses one payload.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, MessageError> {
         match *bytes.first().ok_or(MessageError::Empty)? {
             TAG_CLIENT_REQUEST => ClientRequest::parse(bytes).map(Self::Request),
             TAG_CLIENT_REPLY => ClientReply::parse(bytes).map(Self::Reply),
             TAG_PEER => Ok(Self::Peer(&bytes[1..])),
             TAG_STATUS_REQUEST => {
-                let (nonce, room) = parse_status("status request", bytes)?;
-                reserved("status request", is_zero(room))?;
+                let (nonce, padding) = parse_status("status request", bytes)?;
+                check_reserved("status request", is_zero(padding))?;
                 Ok(Self::StatusRequest { nonce, bytes: bytes.len() })
             }
             TAG_STATUS_REPLY => {
                 let (nonce, json) = parse_status("status reply", bytes)?;
                 Ok(Self::StatusReply { nonce, json })
             }
-            TAG_PART => Part::parse(bytes).map(Self::Part),
-            TAG_HAVE => Have::parse(bytes).map(Self::Have),
-            TAG_GET_COPY => GetCopy::parse(bytes).map(Self::GetCopy),
-            TAG_COPY => CopyPart::parse(bytes).map(Self::Copy),
+            TAG_FRAGMENT => Fragment::parse(bytes).map(Self::Part),
+            TAG_FRAGMENT_ACK => FragmentAck::parse(bytes).map(Self::Have),
+            TAG_SNAPSHOT_REQUEST => SnapshotRequest::parse(bytes).map(Self::GetCopy),
+            TAG_SNAPSHOT_CHUNK => SnapshotChunk::parse(bytes).map(Self::Copy),
             TAG_CHANGE_VOTE => ChangeVote::parse(bytes).map(Self::ChangeVote),
-            TAG_VOTE_CHANGE => VoteAnswer::parse(bytes).map(Self::VoteAnswer),
-            TAG_CHANGE_PLACE => ChangePlace::parse(bytes).map(Self::ChangePlace),
-            TAG_ROSTER => Roster::parse(bytes).map(Self::Roster),
-            TAG_ROW => Row::parse(bytes).map(Self::Row),
-            TAG_ROW_REPLY => RowReply::parse(bytes).map(Self::RowReply),
+            TAG_CHANGE_REPLY => ChangeReply::parse(bytes).map(Self::VoteAnswer),
+            TAG_CHANGE_ADDRESS => ChangeAddress::parse(bytes).map(Self::ChangePlace),
+            TAG_MEMBER_LIST => MemberList::parse(bytes).map(Self::Roster),
+            TAG_READ_BATCH => ReadBatch::parse(bytes).map(Self::Row),
+            TAG_READ_BATCH_REPLY => ReadBatchReply::parse(bytes).map(Self::RowReply),
             tag => Err(MessageError::UnknownTag(tag)),
         }
     }
 }
 
-/// Appends a status request of so many bytes to `out`, at least those that it takes: the reply will not be longer.
+/// Appends a status request to `out`, padded to `bytes`. The reply will not be longer.
 pub fn encode_status_request(nonce: u64, bytes: usize, out: &mut impl BufMut) {
     let header = StatusHeader { tag: TAG_STATUS_REQUEST, reserved: [0; 7], nonce: nonce.into() };
     out.put_slice(header.as_bytes());
@@ -424,6 +422,6 @@ pub fn encode_status_reply(nonce: u64, json: &[u8], out: &mut impl BufMut) {
 
 fn parse_status<'a>(what: &'static str, bytes: &'a [u8]) -> Result<(u64, &'a [u8]), MessageError> {
     let (header, rest) = split::<StatusHeader>(what, bytes)?;
-    reserved(what, header.reserved == [0; 7])?;
+    check_reserved(what, header.reserved == [0; 7])?;
     Ok((header.nonce.get(), rest))
 }

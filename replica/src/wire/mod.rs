@@ -1,5 +1,9 @@
-//! What members and clients say to each other, as bytes.
+//! The wire format of peer and client messages.
 
+#[doc(hidden)]
+pub use crate::compat::wire::*;
+
+pub mod address;
 pub mod batch;
 pub(crate) mod cancellation;
 pub mod codec;
@@ -11,7 +15,6 @@ pub(crate) mod info;
 pub(crate) mod log_report;
 pub mod message;
 pub mod peer;
-pub mod place;
 pub mod progress;
 pub(crate) mod recovery;
 pub(crate) mod voters;

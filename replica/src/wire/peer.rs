@@ -1,160 +1,127 @@
-//! What replicas say to each other beside the fast path's Prepare, PrepareOk and Commit.
-//!
-//! | message | from, to | when |
-//! |---|---|---|
-//! | Challenge, Introduction | any, any | the handshake, until the other is admitted |
-//! | Identity | any, any | before a vote, a StartView or a RecoveryResponse, and in response to a ping |
-//! | Hello | any, any | a ping; also starts the handshake of older releases |
-//! | Welcome | any, older release | answers every acceptable Hello |
-//! | Refused | any, any | answers a Hello that cannot be accepted, and says why |
-//! | NeedPrepares | follower, leader | ops are missing, and none arrive |
-//! | Nack | follower, leader | ops are missing, and a later one has arrived |
-//! | Backlog | any, any | twice per heartbeat while the state machine stays busy, and once afterwards |
-//! | Stable | leader, followers | every member holds these ops: a log may forget them |
-//! | Suspect | follower, any | the leader is silent; a quorum of these starts a view change |
-//! | StartViewChange | any, any | "I left for this view" (VR section 4.2) |
-//! | DoViewChange | any, new leader | the vote: what I hold |
-//! | DoViewChangeAmong | any, new leader | the same where voters can change: also who votes by its log |
-//! | Fetching | new leader, any | a quorum voted, and the log is on its way to the leader |
-//! | StartView | leader, any | the view has begun with this log |
-//! | AskStartView | any, leader | "your view is news to me" |
-//! | Recovery, RecoveryResponse | restarted, any; back | VR section 4.3, D4 |
-//! | NotNormal | any, recovering | "I cannot help: I lost my state too, or am between two views" |
-//! | LogReport | any, recovering | where the log ends, and whether it is intact |
-//! | GetState, NewState, StateGone | any, any | state transfer in chunks, pulled (VR section 5.2) |
-//! | GetSnapshot, SnapshotChunk | any, any | likewise, for what the log no longer holds |
-//! | Met, Remembers | any, any; back | is a directory as new as it was when its replica was met last? |
-//! | Founding | any, any | are both of the same founding of the group? |
-//! | Fingerprint, AskFingerprint | leader, followers; back | what one became after an op, for the others to compare |
-//! | CheckState, StateReport | leader, followers; both ways | compares digests of the whole state |
-//! | Info | any, any | with a Welcome or a vote, in response to a Fingerprint, and when it changes |
-//! | Host, Reach, Vow, Trains, Voters | any, any | the parts of Info, to and from release 0.1.1 |
-//! | Places, Place | any, any | each second, once a member came or moved by the log: how much is known of that, and the rest |
+//! The messages between replicas, other than the fast path's Prepare, PrepareOk and Commit.
 //!
 //! The sender's index and incarnation travel in the fast path's header and are not repeated here.
 
 mod plausible;
-mod repeated;
-mod voices;
+mod replay;
+mod voter_only;
 
 use super::history::Position;
 pub use super::identity::{Identity, Introduction};
 pub use super::info::PeerInfo;
 use super::log_report::LogReport;
-use super::voters::Electorate;
+use super::voters::Voters;
 use bytes::Bytes;
 use electrode::types::{OpNumber, View};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A message between replicas. Members of other releases may not know the last kinds, and do not hear them.
+/// A message between replicas. Older releases drop the variants that they do not know.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerMessage {
-    /// "I exist, in this incarnation and with this configuration."
+    /// A ping. It also starts the legacy handshake of older releases.
     Hello {
-        /// Hash of what all members must agree on.
+        /// The sender's configuration hash.
         config_hash: u64,
-        /// Incarnation in which the sender's memory begins: if the receiver knows an earlier one, what was
-        /// promised in that one is lost (D6).
+        /// The sender's storage ID. If the receiver knows an earlier one, the sender has lost its data directory (D6).
         born: u32,
     },
-    /// "You said Hello, and I am the incarnation that sends this." Proof to whoever it names that its sender has lived
-    /// since; nothing else is.
+    /// Legacy handshake: accepts a Hello. Only this proves to the named incarnation that the sender was running after it started.
     Welcome {
-        /// Hash of what all members must agree on.
+        /// The sender's configuration hash.
         config_hash: u64,
-        /// The incarnation that is welcome: an answer to an earlier life is not for this one.
+        /// The receiver's incarnation, so that a response to an earlier one is ignored.
         incarnation: u32,
-        /// As in Hello, of the sender.
+        /// The sender's storage ID.
         born: u32,
     },
-    /// "I do not deal with you."
+    /// Rejects a peer.
     Refused {
-        /// The incarnation that is refused: an answer to an earlier life is not for this one.
+        /// The receiver's incarnation, so that a response to an earlier one is ignored.
         incarnation: u32,
-        /// Why.
+        /// The reason.
         reason: Refusal,
     },
-    /// "I hold 1..=have in this view; send the batches that hold ops up to `upto`."
+    /// Follower to leader: requests missing ops when no later ones arrive.
     NeedPrepares {
-        /// View of the asking follower; another view's leader does not answer.
+        /// The follower's view. The leader of another view does not respond.
         view: View,
         /// Last op that the follower holds.
         have: OpNumber,
-        /// Last op that it asks for now.
+        /// The last op requested.
         upto: OpNumber,
     },
-    /// "All members hold 1..=op in this view."
+    /// Leader to followers: all members hold the ops up to `op`, so logs may be compacted.
     Stable {
         /// View of the leader.
         view: View,
         /// A member that asks for this op or an earlier one has lost its log, and gets a snapshot.
         op: OpNumber,
     },
-    /// "The leader of this view has been silent for too long." No promise is given with it.
+    /// A pre-vote after the leader has timed out. It promises nothing, but a quorum of them starts a view change.
     Suspect {
         /// View of the sender.
         view: View,
     },
-    /// "I left for this view and acknowledge nothing below it any more."
+    /// The sender has moved to this view, and acknowledges nothing in earlier ones (VR section 4.2).
     StartViewChange {
         /// The view.
         view: View,
     },
-    /// The vote for a view: what its sender held when it left.
+    /// A vote, sent to the leader of the new view.
     DoViewChange {
         /// The view.
         view: View,
-        /// What is held.
+        /// The state of the sender's log.
         vote: Vote,
     },
-    /// "A quorum voted for this view, and its log is on its way here: wait."
+    /// The new leader has a quorum of votes and is fetching the best log, so the others should keep waiting.
     Fetching {
         /// The view, which the sender is to lead.
         view: View,
     },
-    /// "The view has begun; this is its log."
+    /// The leader announces that its view has started.
     StartView {
         /// The view.
         view: View,
         /// Its log.
         start: ViewStart,
     },
-    /// "I am not in your view: tell me how it began."
+    /// Asks the leader of a newer view for its StartView.
     AskStartView {
         /// The view.
         view: View,
     },
-    /// "I lost my state; which view is it?"
+    /// A replica that has lost its state asks for the current view (VR section 4.3, D4).
     Recovery {
-        /// Names this attempt; answers to another one do not count.
+        /// Identifies this attempt. Responses to other attempts are ignored.
         nonce: u64,
         /// The last view that the sender remembers.
         view: View,
     },
     /// Answers a Recovery, in normal operation only.
     RecoveryResponse {
-        /// The attempt.
+        /// The request's nonce.
         nonce: u64,
         /// View of the sender.
         view: View,
-        /// From the view's leader: its log.
+        /// The view's log, if the sender is the leader.
         start: Option<ViewStart>,
     },
-    /// Answers a Recovery outside normal operation: no help to be had here, not now.
+    /// Answers a Recovery outside normal operation.
     NotNormal {
-        /// The attempt.
+        /// The request's nonce.
         nonce: u64,
-        /// The sender lost its state, too; otherwise it is between two views.
+        /// Whether the sender is recovering too, rather than changing views.
         recovering: bool,
     },
-    /// "Send me the batches that hold ops `after + 1 ..= upto`."
+    /// Requests the batches with ops `after + 1 ..= upto` (VR section 5.2).
     GetState {
-        /// View of the sender; the answer is the log of that view, or the one that was left for it.
+        /// The sender's view. The donor serves that view's log, or the log with which it voted for that view.
         view: View,
-        /// Last op that is there.
+        /// The last op that the sender holds.
         after: OpNumber,
-        /// Last op wanted now.
+        /// The last op requested.
         upto: OpNumber,
     },
     /// One batch of a log.
@@ -170,95 +137,95 @@ pub enum PeerMessage {
         /// The batch.
         payload: Bytes,
     },
-    /// Answers a GetState or NeedPrepares: the log begins later. A snapshot is to be had.
+    /// Answers a GetState or NeedPrepares for compacted ops. The receiver must fetch a snapshot.
     StateGone {
-        /// View of the question.
+        /// The view of the request.
         view: View,
         /// Oldest op that is still in the log.
         oldest: OpNumber,
     },
-    /// "Send me the bytes of a snapshot from `offset` on."
+    /// Requests the chunks of a snapshot.
     GetSnapshot {
-        /// Which one: its last op. 0: the newest.
+        /// The snapshot's last op, or 0 for the newest snapshot.
         op: OpNumber,
         /// First byte wanted.
         offset: u64,
     },
-    /// Part of a snapshot: of committed ops alone, so it is good in any view.
+    /// A chunk of a snapshot. Snapshots hold only committed ops, so they are valid in any view.
     SnapshotChunk {
-        /// View of the sender. Of a later one than the view that is entered, the snapshot may hold ops that
-        /// the log of that view never had.
+        /// The sender's view. If it is later than the one that the receiver is entering, the snapshot may
+        /// extend beyond that view's log.
         view: View,
         /// Last op of the snapshot.
         op: OpNumber,
-        /// Its length. 0: it is not encoded yet.
+        /// The snapshot's length, or 0 if it is not encoded yet.
         total_bytes: u64,
-        /// Where these bytes belong.
+        /// The chunk's offset.
         offset: u64,
         /// The bytes.
         bytes: Bytes,
     },
-    /// "After this op I was so." Who was not has [diverged](crate::core::Warning::Diverged).
+    /// The leader's fingerprint after an op. A follower with a different one has [diverged](crate::core::Warning::Diverged).
     Fingerprint {
         /// The op.
         op: OpNumber,
-        /// [`Service::fingerprint`](crate::core::service::Service::fingerprint) of it.
+        /// The value of [`Service::fingerprint`](crate::core::service::Service::fingerprint) after the op.
         fingerprint: u64,
-        /// Oldest op that can be asked for.
+        /// The oldest op whose fingerprint is still available.
         oldest: OpNumber,
     },
-    /// "How were you after this op?"
+    /// Requests the fingerprint after an op.
     AskFingerprint {
         /// The op.
         op: OpNumber,
     },
-    /// "Before this life I met you in that one, and you held this." Whoever does not remember has forgotten what it promised
-    /// (D7).
+    /// Legacy handshake: names an earlier incarnation of the receiver. If the receiver has no record of it,
+    /// its directory was rolled back (D7).
     Met {
-        /// The receiver's present incarnation: the question is not for another life.
+        /// The receiver's current incarnation.
         incarnation: u32,
-        /// The earlier one.
+        /// The incarnation that the sender last knew.
         life: u32,
         /// View of the sender.
         in_view: View,
         /// Last op that the receiver is known to have held.
         held: OpNumber,
     },
-    /// "I know of that life of mine."
+    /// Legacy handshake: confirms that the sender has a record of its earlier incarnation.
     Remembers {
         /// The earlier incarnation.
         life: u32,
     },
-    /// "My machine's clock says this, and there is room for a state that takes so much memory."
+    /// Release 0.1.1's part of [`PeerInfo`]: the host's clock and state size limit.
     Host {
         /// Unix milliseconds, 0 if it does not know.
         unix_ms: u64,
-        /// As [`Stats::bytes`](crate::Stats::bytes) counts; the greatest number if nothing bounds it.
+        /// The limit on [`Stats::bytes`](crate::Stats::bytes), or `u64::MAX` if there is none.
         state_bytes: u64,
     },
-    /// "My directory is of this founding of the group" (D8).
+    /// Legacy handshake: exchanges cluster IDs (D8).
     Founding {
-        /// Its number, 0 if it has none yet.
+        /// The sender's cluster ID, or 0 if it has none yet.
         number: u64,
-        /// The life of the receiver that asked, 0 if it did not.
+        /// The receiver's incarnation if this is a response, and otherwise 0.
         answers: u32,
-        /// "And yours?"
+        /// Whether the receiver should respond with its own cluster ID.
         asks: bool,
     },
-    /// "Payloads of up to so many bytes travel between me and the others in one piece."
+    /// Release 0.1.1's part of [`PeerInfo`]: the path MTU.
     Reach {
-        /// Bytes.
+        /// The longest payload that needs no fragmentation.
         payload_bytes: u32,
     },
-    /// "For so long after I heard a leader I vote for nobody else" (L12), in this life.
+    /// Release 0.1.1's part of [`PeerInfo`]: the lease grant (L12).
     Vow {
-        /// Nanoseconds.
+        /// How long this incarnation withholds its vote after hearing the leader.
         ns: u64,
     },
-    /// "These vote, as far as I have applied the log; and I know that this can change."
+    /// Release 0.1.1's part of [`PeerInfo`]: the membership. It also shows that the sender supports changes to it.
     Voters {
-        /// Who.
-        who: Electorate,
+        /// The voters according to the applied log.
+        who: Voters,
         /// How many members the sender knows.
         members: u8,
     },
@@ -266,28 +233,29 @@ pub enum PeerMessage {
     DoViewChangeAmong {
         /// The view.
         view: View,
-        /// What is held.
+        /// The state of the sender's log.
         vote: Vote,
-        /// Who votes by that log.
-        who: Electorate,
+        /// The voters according to that log.
+        who: Voters,
     },
-    /// "So much I know of where members are" (M7).
+    /// A digest of the member addresses that the sender knows from the log. It is sent every second if there are any (M7).
     Places {
-        /// [`Places::sum`](super::place::Places::sum).
+        /// [`Places::sum`](super::address::MemberAddresses::sum).
         sum: u64,
     },
-    /// The answer of one who knows otherwise, for each.
-    Place(super::place::Place),
-    /// "Prepares may come to me in trains" (F12), in this life.
+    /// One member's address, sent to a peer whose digest differs.
+    Place(super::address::MemberAddress),
+    /// Release 0.1.1's part of [`PeerInfo`]: this incarnation accepts Prepares in GSO batches (F12).
     Trains,
     /// Answers a Recovery in any role, if the group keeps its log in files (D10).
     LogReport {
-        /// The attempt.
+        /// The request's nonce.
         nonce: u64,
         /// The sender's log.
         log: LogReport,
     },
-    /// The sender's protocol versions, limits and capabilities.
+    /// The sender's protocol versions, limits and capabilities. It is sent with a Welcome or a vote, in
+    /// response to a Fingerprint, and when it changes.
     Info(PeerInfo),
     /// Ops `after + 1 ..= upto` are missing, and a later one has arrived.
     Nack {
@@ -300,7 +268,7 @@ pub enum PeerMessage {
         /// The last op of the gap.
         upto: OpNumber,
     },
-    /// Committed ops wait for the sender's state machine.
+    /// Committed ops wait for the sender's state machine. It is sent twice per heartbeat while that lasts, and once afterwards.
     Backlog {
         /// The sender's view.
         view: View,
@@ -316,7 +284,7 @@ pub enum PeerMessage {
     },
     /// Continues a handshake.
     Introduction(Box<Introduction>),
-    /// Updates the sender's part of the handshake.
+    /// Updates the sender's part of the handshake. It precedes votes, StartViews and RecoveryResponses, and answers pings.
     Identity(Box<Identity>),
     /// Asks for a digest of the state.
     CheckState {
@@ -340,7 +308,7 @@ pub struct StateReport {
     pub(crate) has_alarm: bool,
 }
 
-/// What a replica held when it left its last normal view.
+/// The state of a replica's log when it left its last normal view.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Vote {
     /// The view of its log (U4: stored, not derived from the log).
@@ -351,11 +319,11 @@ pub struct Vote {
     pub commit: OpNumber,
 }
 
-/// How a view began, and how far it has come.
+/// The log with which a view started, and its current end.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ViewStart {
-    /// The view whose log the new one began with. Logs of one view are prefixes of its leader's, so whoever
-    /// was normal in that view need not fetch what it has.
+    /// The view whose log the new view adopted. All logs of a view are prefixes of its leader's, so a replica
+    /// that was normal in that view can keep its ops.
     pub origin: View,
     /// Length of that log.
     pub length: OpNumber,
@@ -366,16 +334,16 @@ pub struct ViewStart {
 }
 
 impl ViewStart {
-    /// Where the log ended with which the view started.
+    /// Returns the end of the log with which the view started.
     pub(crate) fn position(&self) -> Position {
         Position { view: self.origin, op: self.length }
     }
 }
 
-/// Why a replica is turned away.
+/// The reason why a peer is rejected.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Refusal {
-    /// It is known in another incarnation, so what it had acknowledged is lost.
+    /// The peer is known under another storage ID, so it has lost what it acknowledged.
     Restarted {
         /// The incarnation that is known.
         known: u32,

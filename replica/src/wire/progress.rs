@@ -25,7 +25,7 @@ impl ProgressQuery {
         ((self as u64) << 32) | (nonce & u64::from(u32::MAX))
     }
 
-    pub(crate) fn of(nonce: u64) -> Option<Self> {
+    pub(crate) fn from_nonce(nonce: u64) -> Option<Self> {
         [Self::Report, Self::Probe].into_iter().find(|query| query.mark(nonce) == nonce)
     }
 }
@@ -45,13 +45,13 @@ impl ProgressReport {
         serde_json::from_slice(json).ok()
     }
 
-    /// The voters that have not acknowledged `op`.
+    /// Returns the voters that have not acknowledged `op`.
     pub fn behind(&self, op: OpNumber) -> impl Iterator<Item = ReplicaId> {
         let behind = self.unacked.iter().filter(move |(_, ops)| self.last_op.0.saturating_sub(**ops) < op.0);
         behind.map(|(voter, _)| ReplicaId(*voter))
     }
 
-    /// The text to insert before the closing brace of a status whose log ends at `last_op`.
+    /// Returns the text to insert before the closing brace of a status whose log ends at `last_op`.
     pub(crate) fn json_member(
         last_op: OpNumber,
         acked: impl Iterator<Item = (ReplicaId, OpNumber)>,

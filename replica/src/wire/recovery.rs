@@ -9,7 +9,7 @@ use super::history::Timeline;
 use super::identity::Identity;
 use super::log_report::LogReport;
 
-/// A member answers a membership change with its status, and any other step with a [`Response`].
+/// An administrative operation. A member answers a membership change with its status, and any other step with a [`Response`].
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Step {
     Inspect,
@@ -118,7 +118,7 @@ pub(crate) struct RecoveryStatus {
     pub commit: OpNumber,
     /// Cluster time in Unix milliseconds; 0 if the log is empty.
     pub last_op_time_ms: u64,
-    /// The same for the last op of the log that is known to be committed.
+    /// The cluster time of the last op that is known to be committed.
     pub committed_time_ms: u64,
     /// The members that its log has removed.
     pub removed: u32,

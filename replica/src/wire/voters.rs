@@ -6,49 +6,49 @@ use serde::{Deserialize, Serialize};
 /// The voters of a configuration.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Electorate {
+pub struct Voters {
     /// The op that set them; 0 for the initial voters.
     pub since: OpNumber,
     voters: u32,
 }
 
-impl Electorate {
-    /// The voters that op `since` sets.
+impl Voters {
+    /// Creates the set of voters that op `since` establishes.
     pub fn new(since: OpNumber, voters: ReplicaSet) -> Self {
         Self { since, voters: voters.mask() }
     }
 
-    /// The initial voters.
-    pub fn founders(members: usize) -> Self {
+    /// Returns the initial voters, which are the first `members` members.
+    pub fn initial(members: usize) -> Self {
         Self::new(OpNumber(0), ReplicaSet::all(members))
     }
 
-    /// Their IDs.
+    /// Returns the voters' IDs.
     pub fn voters(self) -> ReplicaSet {
         ReplicaSet::from_mask(self.voters)
     }
 
-    /// Whether a member votes.
+    /// Returns whether a member is a voter.
     pub fn has(self, member: ReplicaId) -> bool {
         self.voters().contains(member)
     }
 
-    /// Their number.
+    /// Returns the number of voters.
     pub fn size(self) -> usize {
         self.voters().len()
     }
 
-    /// The size of a majority.
+    /// Returns the size of a majority.
     pub fn quorum(self) -> usize {
         self.size() / 2 + 1
     }
 
-    /// How many other voters overlap with every quorum (D4).
+    /// Returns how many other voters overlap with every quorum (D4).
     pub fn recovery_quorum(self) -> usize {
         self.size() - self.quorum() + 1
     }
 
-    /// How many of some members are voters.
+    /// Counts the voters among `members`.
     pub fn count(self, members: impl IntoIterator<Item = ReplicaId>) -> usize {
         members.into_iter().filter(|member| self.has(*member)).count()
     }

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use electrode_replica::node::key_file::edit::{self, Step};
 use electrode_replica::{Group, Health, Node, NotSafe, RawNode, ReloadError, Role, TransferError};
 
-use super::{PATIENCE, Visits, start, wait_until};
+use super::{Visits, WAIT_LIMIT, start, wait_until};
 
-/// Three nodes that have committed a write. Node 0 leads, and a busy machine causes no election.
+/// Starts three nodes and commits a write. Node 0 leads, and the timeouts are too long for a busy machine to cause an election.
 fn serving_nodes() -> Vec<Node<Visits>> {
     let mut group = Group::loopback(3).unwrap();
     group.timeouts.leader_timeout_ms = 5000;
@@ -40,7 +40,7 @@ fn leadership_moves_to_the_chosen_member_under_load() {
 }
 
 #[test]
-fn an_impossible_transfer_leaves_the_leader_in_place() {
+fn impossible_transfer_keeps_leader() {
     let mut nodes = serving_nodes();
     let stopped = nodes.pop().unwrap().admin().clone();
     assert_eq!(stopped.transfer_leadership(None).wait(), Err(TransferError::Interrupted));
@@ -54,13 +54,13 @@ fn an_impossible_transfer_leaves_the_leader_in_place() {
 }
 
 #[test]
-fn a_planned_stop_waits_while_the_group_needs_the_node() {
+fn planned_stop_waits_until_safe() {
     let (mut nodes, since) = (serving_nodes(), Instant::now());
     assert_eq!(nodes[1].probes().safe_to_stop(std::time::Duration::MAX), Ok(()));
     assert_eq!(nodes[2].admin().prepare_stop(|_| false), Err(NotSafe::Unconfirmed));
-    let prepared = nodes[0].admin().prepare_stop(|_| since.elapsed() < PATIENCE);
+    let prepared = nodes[0].admin().prepare_stop(|_| since.elapsed() < WAIT_LIMIT);
     assert_eq!(prepared, Ok(()), "node 2 has withdrawn its announcement");
-    let until = |expected| move |reason: &NotSafe| *reason != expected && since.elapsed() < PATIENCE;
+    let until = |expected| move |reason: &NotSafe| *reason != expected && since.elapsed() < WAIT_LIMIT;
     assert_eq!(nodes[1].admin().prepare_stop(until(NotSafe::Stopping(0))), Err(NotSafe::Stopping(0)));
 
     nodes[0].admin().request_stop();
@@ -73,14 +73,14 @@ fn a_planned_stop_waits_while_the_group_needs_the_node() {
 fn probes_report_health_and_metrics() {
     let alone = Node::<Visits>::builder(Group::loopback(3).unwrap(), 1).start().unwrap();
     let probes = alone.probes().clone();
-    assert_eq!(probes.health(PATIENCE), Health::NotReady(Role::Forming));
+    assert_eq!(probes.health(WAIT_LIMIT), Health::NotReady(Role::Forming));
     drop(alone);
     assert_eq!(probes.health(Duration::from_millis(1)), Health::Unresponsive);
 
     let nodes = serving_nodes();
-    assert_eq!(nodes[0].probes().health(PATIENCE), Health::Ready(Role::Leader));
-    assert_eq!(nodes[1].probes().health(PATIENCE), Health::Ready(Role::Follower));
-    let metrics = nodes[0].probes().metrics(PATIENCE).unwrap();
+    assert_eq!(nodes[0].probes().health(WAIT_LIMIT), Health::Ready(Role::Leader));
+    assert_eq!(nodes[1].probes().health(WAIT_LIMIT), Health::Ready(Role::Follower));
+    let metrics = nodes[0].probes().metrics(WAIT_LIMIT).unwrap();
     for line in [
         "# TYPE electrode_requests counter\n",
         "electrode_leads 1.0\n",
@@ -93,10 +93,10 @@ fn probes_report_health_and_metrics() {
 }
 
 #[test]
-fn a_reload_applies_each_file_completely_or_not_at_all() {
+fn reload_is_atomic() {
     let dir = tempfile::tempdir().unwrap();
     let [path, keys] = ["cluster.toml", "keys"].map(|name| dir.path().join(name));
-    edit::take(&keys, Step::New).unwrap();
+    edit::apply_step(&keys, Step::New).unwrap();
     let address = Group::loopback(1).unwrap().replicas[0];
     let write = |top: &str, bottom: &str| {
         let text = format!(
@@ -121,7 +121,7 @@ fn a_reload_applies_each_file_completely_or_not_at_all() {
     let error = reload("state_bytes_max = 6000000\nleader_threads = 2", "").unwrap_err();
     assert!(matches!(*error, ReloadError::NeedsRestart("leader_threads")), "{error}");
     assert!(matches!(*reload("not TOML", "").unwrap_err(), ReloadError::File(_)));
-    assert!(node.probes().metrics(PATIENCE).unwrap().contains("state_bytes_max 5000000.0"));
+    assert!(node.probes().metrics(WAIT_LIMIT).unwrap().contains("state_bytes_max 5000000.0"));
 
     // The reload completes once the resolver thread knows the new name.
     let learner = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();

@@ -10,7 +10,7 @@ use electrode_replica::{
     Node, OpenError, RawNode, RecoveryError, RestoreError, Role, StateMachine, StorageError, Typed,
 };
 
-use super::{PATIENCE, Visits, wait_until};
+use super::{Visits, WAIT_LIMIT, wait_until};
 
 /// A raw machine with a name. It appends every command, and accepts any image.
 #[derive(Debug)]
@@ -26,8 +26,8 @@ impl StateMachine for Tape {
         Ok(())
     }
 
-    fn read(&self, _: &[u8], answer: &mut Vec<u8>) {
-        answer.extend_from_slice(&self.1);
+    fn read(&self, _: &[u8], response: &mut Vec<u8>) {
+        response.extend_from_slice(&self.1);
     }
 
     fn image(&self) -> Image {
@@ -62,11 +62,11 @@ impl Site {
     }
 
     fn app(&self, id: u8) -> Builder<Node<Visits>> {
-        Node::builder(self.group.clone(), id).data_dir(self.path(id)).timeout(PATIENCE)
+        Node::builder(self.group.clone(), id).data_dir(self.path(id)).timeout(WAIT_LIMIT)
     }
 
     fn raw(&self, id: u8) -> Builder<RawNode> {
-        RawNode::builder(self.group.clone(), id, tape).data_dir(self.path(id)).timeout(PATIENCE)
+        RawNode::builder(self.group.clone(), id, tape).data_dir(self.path(id)).timeout(WAIT_LIMIT)
     }
 
     fn source(&self) -> BackupSource {
@@ -84,7 +84,7 @@ pub fn eventually<T, E: std::fmt::Debug>(mut attempt: impl FnMut() -> Result<T, 
     loop {
         match attempt() {
             Ok(value) => return value,
-            Err(error) => assert!(started.elapsed() < PATIENCE, "{error:?}"),
+            Err(error) => assert!(started.elapsed() < WAIT_LIMIT, "{error:?}"),
         }
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -101,7 +101,7 @@ fn wait_for_visits(node: &Node<Visits>, visits: u64) {
     });
 }
 
-/// Backups after one and after two visits.
+/// Takes backups after one and after two visits.
 fn two_backups() -> (Site, [PathBuf; 2]) {
     let site = Site::new(1, Durability::Memory);
     let (node, files) =
@@ -121,13 +121,13 @@ fn refusal<N: From<RawNode> + std::fmt::Debug>(builder: Builder<N>) -> BackupErr
 }
 
 #[test]
-fn a_restored_group_keeps_sessions_and_drops_the_old_membership() {
+fn restore_keeps_sessions_and_resets_membership() {
     let old = Site::new(3, Durability::Memory);
     let (nodes, file) =
         ([0, 1, 2].map(|id| old.app(id).bootstrap(true).start().unwrap()), old.path("backup"));
     let ticket = nodes[0].session().wait().unwrap();
     assert_eq!(nodes[0].write_as(ticket, "home".into()).wait(), Ok(1));
-    let mut members = Membership::connect(&old.group).unwrap().timeout(PATIENCE);
+    let mut members = Membership::connect(&old.group).unwrap().timeout(WAIT_LIMIT);
     members.upgrade().unwrap();
     eventually(|| members.forget(2));
     let info = eventually(|| nodes[1].admin().backup()).save(&file).unwrap();
@@ -176,27 +176,27 @@ fn learners_replacements_and_restarted_members_need_no_backup() {
 }
 
 #[test]
-fn a_voter_with_another_backup_or_none_is_rejected_until_it_is_corrected() {
+fn voter_with_wrong_backup_is_rejected() {
     let (_old, [other, file]) = two_backups();
-    for (odd, has_backup) in [(0, false), (0, true), (2, false), (2, true)] {
+    for (bad_id, has_backup) in [(0, false), (0, true), (2, false), (2, true)] {
         let new = Site::new(3, Durability::Disk);
-        let good = [1, 2 - odd].map(|id| new.app(id).restore(&file).start().unwrap());
-        let bad = if has_backup { new.app(odd).restore(&other) } else { new.app(odd).bootstrap(true) };
+        let good = [1, 2 - bad_id].map(|id| new.app(id).restore(&file).start().unwrap());
+        let bad = if has_backup { new.app(bad_id).restore(&other) } else { new.app(bad_id).bootstrap(true) };
         let bad = bad.start().unwrap();
         wait_until(&bad, "the rejection", |status| status.stopped.is_some());
         let error = bad.join().wait().unwrap_err().to_string();
         assert!(error.contains("the same backup"), "{error}");
         assert!(good.iter().all(|node| node.status().role == Role::Forming));
         if has_backup {
-            assert!(matches!(refusal(new.app(odd).restore(&file)), BackupError::NotEmpty(_)));
-            new.wipe(odd);
+            assert!(matches!(refusal(new.app(bad_id).restore(&file)), BackupError::NotEmpty(_)));
+            new.wipe(bad_id);
         }
-        assert_eq!(visit(&new.app(odd).restore(&file).start().unwrap()), 3);
+        assert_eq!(visit(&new.app(bad_id).restore(&file).start().unwrap()), 3);
     }
 }
 
 #[test]
-fn a_restore_can_be_repeated_only_until_the_member_has_joined() {
+fn restore_is_repeatable_until_member_joins() {
     let (_old, [file, _]) = two_backups();
     for durability in [Durability::Memory, Durability::Process, Durability::Disk] {
         let new = Site::new(2, durability);
@@ -216,7 +216,7 @@ fn a_restore_can_be_repeated_only_until_the_member_has_joined() {
 }
 
 #[test]
-fn a_corrupt_or_foreign_backup_starts_nothing() {
+fn corrupt_or_foreign_backup_is_rejected() {
     let (_old, [file, bad]) = two_backups();
     let (new, good) = (Site::new(1, Durability::Disk), fs::read(&file).unwrap());
     for at in 0..good.len() {
@@ -234,7 +234,7 @@ fn a_corrupt_or_foreign_backup_starts_nothing() {
 }
 
 #[test]
-fn a_raw_machine_is_backed_up_from_a_group_and_from_its_directory() {
+fn raw_machine_backs_up_online_and_offline() {
     let old = Site::new(1, Durability::Disk);
     let (node, file) = (old.raw(0).bootstrap(true).start().unwrap(), old.path("backup"));
     let data: Vec<u8> = (0..50_001_u32).flat_map(u32::to_le_bytes).collect();
@@ -258,15 +258,15 @@ fn a_raw_machine_is_backed_up_from_a_group_and_from_its_directory() {
 
     let last = RawNode::builder(Group::loopback(1).unwrap(), 0, tape)
         .restore(&file)
-        .timeout(PATIENCE)
+        .timeout(WAIT_LIMIT)
         .start()
         .unwrap();
     assert!(last.read(vec![0]).wait().unwrap() == [&data[..], b"end"].concat());
 }
 
 #[test]
-fn a_failed_backup_leaves_the_previous_one() {
-    let (old, [of_app, _]) = two_backups();
+fn failed_backup_keeps_previous_file() {
+    let (old, [app_backup, _]) = two_backups();
     let (site, file) = (Site::new(1, Durability::Memory), old.path("tape"));
     let node = site.raw(0).bootstrap(true).start().unwrap();
     node.write(vec![1]).wait().unwrap();
@@ -275,12 +275,12 @@ fn a_failed_backup_leaves_the_previous_one() {
     assert!(site.source().save_checked(&file, |backup| backup.load(Typed(Visits::default()))).is_err());
     assert_eq!(Backup::open(&file).unwrap().info(), info);
     assert!(!old.path("tape.part").exists());
-    assert!(site.source().save(&of_app).unwrap_err().to_string().contains("a state machine other than"));
+    assert!(site.source().save(&app_backup).unwrap_err().to_string().contains("a state machine other than"));
     assert!(matches!(site.source().write_to(&mut [0; 10][..]), Err(BackupError::Transfer(_))));
 }
 
 #[test]
-fn a_restart_of_the_donor_interrupts_a_stream_but_not_a_save() {
+fn donor_restart_interrupts_stream_but_not_save() {
     for is_stream in [true, false] {
         let site = Site::new(1, Durability::Disk);
         let node = site.raw(0).bootstrap(true).start().unwrap();
@@ -303,7 +303,7 @@ fn a_restart_of_the_donor_interrupts_a_stream_but_not_a_save() {
 }
 
 #[test]
-fn the_last_survivor_supplies_a_backup_and_resumes_the_group() {
+fn last_survivor_supplies_backup_and_recovers_group() {
     let (_old, [file, _]) = two_backups();
     let site = Site::new(3, Durability::Disk);
     let [first, second, survivor] = [0, 1, 2].map(|id| site.app(id).restore(&file).start().unwrap());
@@ -319,7 +319,7 @@ fn the_last_survivor_supplies_a_backup_and_resumes_the_group() {
 
     drop(survivor);
     let nodes = [0, 1, 2].map(|id| site.app(id).replaces_lost(id < 2).start().unwrap());
-    let mut members = Membership::connect(&site.group).unwrap().timeout(PATIENCE);
+    let mut members = Membership::connect(&site.group).unwrap().timeout(WAIT_LIMIT);
     let recovery = eventually::<_, RecoveryError>(|| members.recover(false)).unwrap();
     assert_eq!((recovery.source.0, recovery.logs[0].unwrap().state), (2, LogState::Incomplete));
     assert_eq!(nodes[0].write_as(ticket, "home".into()).wait(), Ok(2));

@@ -4,17 +4,18 @@ use std::io::Read;
 use std::time::Duration;
 
 use electrode_replica::{
-    At, Client, Group, Halt, Image, Node, RawClient, Reason, RestoreError, StateMachine, Verb, WriteError,
+    At, Client, Group, Halt, Image, Node, RawClient, Reason, RequestKind, RestoreError, StateMachine,
+    WriteError,
 };
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 
 use super::backup::eventually;
-use super::{PATIENCE, Visits, boxed};
+use super::{Visits, WAIT_LIMIT, boxed};
 
 fn sole_node(requests_max: usize) -> (Group, Node<Visits>) {
     let mut group = Group::loopback(1).unwrap();
-    group.timeouts.request_timeout_ms = PATIENCE.as_millis() as u64;
+    group.timeouts.request_timeout_ms = WAIT_LIMIT.as_millis() as u64;
     group.timeouts.busy_poll_us = 0;
     let node = Node::builder(group.clone(), 0).requests_max(requests_max).start().unwrap();
     assert_eq!(node.read(String::new()).wait(), Ok(0));
@@ -22,7 +23,7 @@ fn sole_node(requests_max: usize) -> (Group, Node<Visits>) {
 }
 
 #[test]
-fn a_read_passes_writes_that_are_not_polled() {
+fn unpolled_writes_do_not_block_reads() {
     let (group, node) = sole_node(16);
     let client = Client::<Visits>::connect(&group).unwrap();
     let writes = (0..1500).flat_map(|_| [node.write("a".into()), client.write("a".into())]);
@@ -55,7 +56,7 @@ fn waiting_calls_start_in_order_and_dropped_ones_send_nothing() {
 }
 
 #[test]
-fn a_timeout_below_the_retry_interval_fires() {
+fn timeout_below_retry_interval_fires() {
     let mut group = Group::loopback(3).unwrap();
     group.timeouts.client_retry_ms = 600_000;
     let node = Node::<Visits>::builder(group, 0).timeout(Duration::from_millis(10)).start().unwrap();
@@ -63,7 +64,7 @@ fn a_timeout_below_the_retry_interval_fires() {
 }
 
 #[test]
-fn a_new_watch_waits_for_a_change() {
+fn new_watch_waits_for_change() {
     let (_, node) = sole_node(1);
     eventually(|| node.watch().changed().now_or_never().map_or(Ok(()), Err));
     let mut watch = node.watch();
@@ -71,13 +72,13 @@ fn a_new_watch_waits_for_a_change() {
     assert!(pollster::block_on(watch.changed()).is_some());
 }
 
-/// Refuses to be taken twice. An empty command does nothing.
+/// A lock whose `check` rejects `take` while it is held. An empty command does nothing.
 #[derive(Default)]
 struct Lease(bool);
 
 impl StateMachine for Lease {
-    fn check(&self, request: &[u8], asked: Verb) -> Option<Verb> {
-        (!self.0 || request != b"take").then_some(asked)
+    fn check(&self, request: &[u8], kind: RequestKind) -> Option<RequestKind> {
+        (!self.0 || request != b"take").then_some(kind)
     }
 
     fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt> {
@@ -98,7 +99,7 @@ impl StateMachine for Lease {
 }
 
 #[test]
-fn a_retry_gets_its_response_although_check_refuses_it_now() {
+fn retry_gets_stored_response_despite_failing_check() {
     let group = Group::loopback(1).unwrap();
     let (_node, client) =
         (boxed(&group, 0, Lease::default).start().unwrap(), RawClient::connect(&group).unwrap());

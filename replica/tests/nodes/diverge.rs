@@ -1,4 +1,4 @@
-//! Members that apply the same command with another outcome notice it, and name the op. Nobody else is accused.
+//! Members detect a non-deterministic command and name its op, without false alarms.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,24 +18,24 @@ struct Counter(u64);
 #[derive(Serialize, Deserialize)]
 enum Command {
     Count,
-    /// What no command may do: the answer has a number of the process in it.
-    Misbehave,
+    /// Responds with a process-wide counter, which differs between members.
+    #[serde(rename = "Misbehave")]
+    Diverge,
 }
 
-/// Each member that misbehaves has another one.
-static MISBEHAVED: AtomicU64 = AtomicU64::new(0);
+static GLOBAL_COUNTER: AtomicU64 = AtomicU64::new(0);
 
 impl App for Counter {
     type Command = Command;
     type Query = ();
-    /// The op, and what else there is to say.
+    /// The op and a counter value.
     type Answer = (u64, u64);
 
     fn apply(&mut self, command: Command, at: At) -> (u64, u64) {
         self.0 += 1;
         match command {
             Command::Count => (at.op(), self.0),
-            Command::Misbehave => (at.op(), MISBEHAVED.fetch_add(1, Ordering::Relaxed)),
+            Command::Diverge => (at.op(), GLOBAL_COUNTER.fetch_add(1, Ordering::Relaxed)),
         }
     }
 
@@ -44,11 +44,17 @@ impl App for Counter {
     }
 }
 
-fn start(group: &Group, id: u8, dir: &Path, first: bool, warnings: &Sender<(u8, String)>) -> Node<Counter> {
+fn start(
+    group: &Group,
+    id: u8,
+    dir: &Path,
+    bootstrap: bool,
+    warnings: &Sender<(u8, String)>,
+) -> Node<Counter> {
     let warnings = warnings.clone();
     Node::builder(group.clone(), id)
         .data_dir(dir.join(id.to_string()))
-        .bootstrap(first)
+        .bootstrap(bootstrap)
         .notices(move |notice| {
             if let Notice::Warning(warning) = notice
                 && warning.contains("diverged from its leader")
@@ -75,49 +81,50 @@ fn wait_until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-/// One command misbehaves. Each follower names it: whatever it had wrongly complained of before would have been its only word.
-fn misbehave(nodes: &[Node<Counter>], warnings: &Receiver<(u8, String)>) {
-    let (op, _) = nodes[0].write(Command::Misbehave).wait().unwrap();
+/// Checks that each follower reports a non-deterministic command. A follower warns only once, so this also
+/// rules out earlier false alarms.
+fn assert_divergence_is_reported(nodes: &[Node<Counter>], warnings: &Receiver<(u8, String)>) {
+    let (op, _) = nodes[0].write(Command::Diverge).wait().unwrap();
     count(nodes);
-    let mut told = Vec::new();
-    while told.len() < nodes.len() - 1 {
+    let mut reporters = Vec::new();
+    while reporters.len() < nodes.len() - 1 {
         let (id, warning) = warnings.recv_timeout(LIMIT).expect("each follower compares");
         assert!(warning.contains(&format!(", at op {op}:")), "replica {id}, not of op {op}: {warning}");
         assert!(warning.contains(&format!("replica {id} diverged from its leader, replica ")), "{warning}");
-        told.push(id);
+        reporters.push(id);
     }
-    told.sort_unstable();
-    told.dedup();
-    assert_eq!(told.len(), nodes.len() - 1, "each one once");
+    reporters.sort_unstable();
+    reporters.dedup();
+    assert_eq!(reporters.len(), nodes.len() - 1, "each follower warns once");
     count(nodes);
 }
 
 #[test]
-fn the_first_op_with_another_outcome_is_named() {
-    let (dir, (told, warnings)) = (tempfile::tempdir().unwrap(), channel());
+fn divergence_warning_names_first_op() {
+    let (dir, (sender, warnings)) = (tempfile::tempdir().unwrap(), channel());
     let group = Group::loopback(3).unwrap();
-    let nodes: Vec<_> = (0..3).map(|id| start(&group, id, dir.path(), true, &told)).collect();
+    let nodes: Vec<_> = (0..3).map(|id| start(&group, id, dir.path(), true, &sender)).collect();
     count(&nodes);
-    misbehave(&nodes, &warnings);
+    assert_divergence_is_reported(&nodes, &warnings);
 }
 
-/// A leader is lost and comes back: with what it has on disk, or with a snapshot of another member.
+/// The leader restarts, from its disk or from another member's snapshot.
 #[test]
-fn a_healthy_group_is_alike_whatever_happens_to_it() {
+fn leader_restart_causes_no_false_alarm() {
     for durability in [Durability::Memory, Durability::Disk] {
-        let (dir, (told, warnings)) = (tempfile::tempdir().unwrap(), channel());
+        let (dir, (sender, warnings)) = (tempfile::tempdir().unwrap(), channel());
         let mut group = Group::loopback(3).unwrap();
         group.durability = durability;
-        let mut nodes: Vec<_> = (0..3).map(|id| start(&group, id, dir.path(), true, &told)).collect();
+        let mut nodes: Vec<_> = (0..3).map(|id| start(&group, id, dir.path(), true, &sender)).collect();
         count(&nodes);
-        let leader = nodes[0].status().leader.expect("one has just served");
+        let leader = nodes[0].status().leader.expect("a leader has just committed a write");
         let killed = nodes.remove(leader.into());
         drop(killed);
         count(&nodes);
-        let back = start(&group, leader, dir.path(), false, &told);
-        wait_until("it is back", || back.status().role == Role::Follower);
-        nodes.push(back);
+        let restarted = start(&group, leader, dir.path(), false, &sender);
+        wait_until("it is back", || restarted.status().role == Role::Follower);
+        nodes.push(restarted);
         count(&nodes);
-        misbehave(&nodes, &warnings);
+        assert_divergence_is_reported(&nodes, &warnings);
     }
 }

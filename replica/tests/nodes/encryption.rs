@@ -10,7 +10,7 @@ fn nodes_and_clients_work_with_the_key_and_not_without_it() {
     let dir = tempfile::tempdir().unwrap();
     let [members, clients] = ["keys.toml", "clients.toml"].map(|name| dir.path().join(name));
     edit::apply(&members, Step::New, Some(true)).unwrap();
-    edit::give_clients(&members, &clients).unwrap();
+    edit::write_client_keys(&members, &clients).unwrap();
     let mut group = Group::loopback(3).unwrap();
     (group.key_file, group.client_key_file) = (Some(members), Some(clients.clone()));
     (group.follower_reads, group.timeouts.request_timeout_ms) = (true, 60_000);

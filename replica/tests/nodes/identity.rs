@@ -9,7 +9,7 @@ use electrode_replica::storage::StorageError;
 use electrode_replica::{App, At, Group, Node, OpenError, Typed};
 use serde::{Deserialize, Serialize};
 
-use super::PATIENCE;
+use super::WAIT_LIMIT;
 
 macro_rules! counter {
     ($type:ident, $id:literal) => {
@@ -42,7 +42,7 @@ counter!(Tickets, "tickets");
 
 /// Starts a member and counts once. Returns `None` if the directory belongs to another machine.
 fn count<A: App<Command = (), Answer = u64>>(group: &Group, dir: &Path) -> Option<u64> {
-    match Node::<A>::builder(group.clone(), 0).data_dir(dir).bootstrap(true).timeout(PATIENCE).start() {
+    match Node::<A>::builder(group.clone(), 0).data_dir(dir).bootstrap(true).timeout(WAIT_LIMIT).start() {
         Err(OpenError::Storage(StorageError::WrongMachine { .. })) => None,
         node => Some(node.unwrap().write(()).wait().unwrap()),
     }

@@ -1,4 +1,4 @@
-//! Nodes on virtual hosts, where the kernel does its part.
+//! Nodes in network namespaces, with the eBPF fast path.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ impl App for Visits {
     }
 }
 
-/// With keys, with one packet in twenty lost, from every member, and with the leader dropped on the way.
+/// Writes through every member, with authentication, 5 % packet loss and a leader failure.
 #[test]
 fn every_write_is_applied_once_whatever_the_network_does() {
     if !crate::privileged::privileged("every_write_is_applied_once_whatever_the_network_does") {
@@ -36,16 +36,16 @@ fn every_write_is_applied_once_whatever_the_network_does() {
     let fabric = Fabric::new(FabricConfig { hosts: 3, ..FabricConfig::default() }).unwrap();
     let directory = tempfile::tempdir().unwrap();
     let keys = directory.path().join("keys.toml");
-    edit::take(&keys, Step::New).unwrap();
+    edit::apply_step(&keys, Step::New).unwrap();
     let mut group = Group::new(1, fabric.hosts().iter().map(|host| (host.addr(), 7100).into()).collect());
     group.key_file = Some(keys.clone());
-    let (told, heard) = std::sync::mpsc::channel();
+    let (sender, notices) = std::sync::mpsc::channel();
     let mut nodes: Vec<Node<Visits>> = (0..3)
         .map(|id| {
-            let told = told.clone();
+            let sender = sender.clone();
             let builder = Node::builder(group.clone(), id)
                 .endpoint(|config| config.backend = Backend::Ebpf)
-                .notices(move |notice| told.send(format!("{notice:?}")).unwrap_or_default());
+                .notices(move |notice| sender.send(format!("{notice:?}")).unwrap_or_default());
             fabric.host(id.into()).netns().run(|| builder.start()).unwrap().unwrap()
         })
         .collect();
@@ -53,8 +53,8 @@ fn every_write_is_applied_once_whatever_the_network_does() {
     let faults = fabric.faults().unwrap();
     faults.set_all(&LinkFaults { loss: 0.05, ..LinkFaults::default() }).unwrap();
     for n in 1..=300 {
-        let turn = n % nodes.len();
-        assert_eq!(nodes[turn].write("home".into()).wait(), Ok(n as u64));
+        let index = n % nodes.len();
+        assert_eq!(nodes[index].write("home".into()).wait(), Ok(n as u64));
         if n == 150 {
             let leader = nodes[0].status().leader;
             nodes.retain(|node| Some(node.status().id) != leader);
@@ -62,11 +62,12 @@ fn every_write_is_applied_once_whatever_the_network_does() {
     }
     assert!(nodes.iter().all(|node| node.read("home".into()).wait() == Ok(300)));
 
-    // A second key, which every member takes while it runs.
-    edit::take(&keys, Step::Add).unwrap();
-    nodes.iter().for_each(Node::renew_keys);
+    // Every member loads a second key without restarting.
+    edit::apply_step(&keys, Step::Add).unwrap();
+    nodes.iter().for_each(Node::reload_keys);
     for _ in &nodes {
-        while !heard.recv_timeout(std::time::Duration::from_secs(60)).unwrap().contains("accepts 1 and 2") {}
+        while !notices.recv_timeout(std::time::Duration::from_secs(60)).unwrap().contains("accepts 1 and 2") {
+        }
     }
     assert_eq!(nodes[1].write("home".into()).wait(), Ok(301));
 
@@ -94,7 +95,7 @@ fn a_backup_is_taken_and_restored_over_a_lossy_network() {
         let nodes = [0, 1, 2].map(|id| {
             let builder = Node::<Visits>::builder(group.clone(), id)
                 .endpoint(|config| config.backend = Backend::Ebpf)
-                .timeout(crate::PATIENCE);
+                .timeout(crate::WAIT_LIMIT);
             let builder = if number == 1 { builder } else { builder.restore(&file) };
             fabric.host(id.into()).netns().run(|| builder.start()).unwrap().unwrap()
         });

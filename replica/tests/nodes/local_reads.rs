@@ -8,28 +8,28 @@ use std::time::Instant;
 use electrode_replica::node::config::Durability;
 use electrode_replica::{Group, Node, Reason};
 
-use super::{PATIENCE, Visits, wait_until};
+use super::{Visits, WAIT_LIMIT, wait_until};
 
 const WRITES: u64 = 50;
 
-fn first_answer(node: &Node<Visits>) -> u64 {
+fn first_successful_read(node: &Node<Visits>) -> u64 {
     let since = Instant::now();
     loop {
         match node.read_local("home".into()).wait() {
             Ok(count) => return count,
-            Err(reason) => assert!(since.elapsed() < PATIENCE, "{reason}"),
+            Err(reason) => assert!(since.elapsed() < WAIT_LIMIT, "{reason}"),
         }
     }
 }
 
 #[test]
-fn a_restarted_member_answers_only_once_its_state_is_loaded() {
+fn restarted_member_serves_reads_only_after_loading() {
     for durability in [Durability::Disk, Durability::Memory] {
         let directory = tempfile::tempdir().unwrap();
         let mut group = Group::loopback(3).unwrap();
         group.durability = durability;
-        let start = |id: u8, first| {
-            let builder = Node::<Visits>::builder(group.clone(), id).bootstrap(first).timeout(PATIENCE);
+        let start = |id: u8, bootstrap| {
+            let builder = Node::<Visits>::builder(group.clone(), id).bootstrap(bootstrap).timeout(WAIT_LIMIT);
             builder.data_dir(directory.path().join(id.to_string())).start().unwrap()
         };
         let mut nodes = vec![start(0, true)];
@@ -42,7 +42,7 @@ fn a_restarted_member_answers_only_once_its_state_is_loaded() {
             wait_until(node, "it has applied the writes", |status| status.applied >= WRITES);
         }
         nodes.pop();
-        assert_eq!(first_answer(&start(2, false)), WRITES);
+        assert_eq!(first_successful_read(&start(2, false)), WRITES);
         drop(nodes);
 
         let alone = start(1, false);
@@ -50,7 +50,7 @@ fn a_restarted_member_answers_only_once_its_state_is_loaded() {
         assert!(reason.to_string().contains("has not loaded its state"), "{reason}");
         if durability == Durability::Disk {
             let other = start(0, false);
-            assert_eq!([&alone, &other].map(first_answer), [WRITES; 2]);
+            assert_eq!([&alone, &other].map(first_successful_read), [WRITES; 2]);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Members of one group in this process, over loopback, as the authors of services use them.
+//! Integration tests that run a group's nodes in one process, over loopback and through the public API.
 
 mod admin;
 mod application_faults;
@@ -10,9 +10,9 @@ mod example;
 mod identity;
 #[cfg(feature = "ebpf")]
 mod kernel;
-mod life;
+mod leaks;
+mod lifecycle;
 mod local_reads;
-mod nothing_left;
 mod on_disk;
 #[cfg(feature = "ebpf")]
 #[path = "../../../paxos-demo/tests/common/privileged.rs"]
@@ -35,8 +35,8 @@ use std::time::{Duration, Instant};
 use electrode_replica::{App, At, Builder, Group, Node, Notice, RawNode, Role, StateMachine, Status};
 use serde::{Deserialize, Serialize};
 
-/// Far beyond what anything here takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// A generous limit for every wait.
+const WAIT_LIMIT: Duration = Duration::from_secs(60);
 
 /// How often each page was visited.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -50,9 +50,9 @@ impl App for Visits {
     fn apply(&mut self, page: String, _: At) -> u64 {
         let thread = std::thread::current();
         assert!(thread.name() != Some(&page), "a visit to {page}");
-        let seen = self.0.entry(page).or_default();
-        *seen += 1;
-        *seen
+        let count = self.0.entry(page).or_default();
+        *count += 1;
+        *count
     }
 
     fn read(&self, page: String) -> u64 {
@@ -94,7 +94,7 @@ fn elect(nodes: &[RawNode], id: u8) {
     });
 }
 
-/// All tests share one instance of the replica's code.
+/// Builds a node with a boxed machine, so that the tests share one instantiation of the generic replica.
 fn boxed<M: StateMachine>(
     group: &Group,
     id: u8,
@@ -107,26 +107,26 @@ fn start<A: App>(group: &Group) -> Vec<Node<A>> {
     (0..group.replicas.len() as u8).map(|id| Node::builder(group.clone(), id).start().unwrap()).collect()
 }
 
-/// Waits until the status of a node is as it should be.
-fn wait_until<A: App>(node: &Node<A>, what: &str, is: impl Fn(&Status) -> bool) -> Status {
+/// Waits until a node's status satisfies a predicate.
+fn wait_until<A: App>(node: &Node<A>, what: &str, predicate: impl Fn(&Status) -> bool) -> Status {
     let since = Instant::now();
     loop {
         let status = node.status();
-        if is(&status) {
+        if predicate(&status) {
             return status;
         }
-        assert!(since.elapsed() < PATIENCE, "{what}: {status:?}");
+        assert!(since.elapsed() < WAIT_LIMIT, "{what}: {status:?}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
 #[test]
-fn a_killed_leader_loses_nothing_and_repeats_nothing() {
+fn writes_apply_exactly_once_across_failover() {
     let mut nodes = start::<Visits>(&Group::loopback(3).unwrap());
     for n in 1..=100 {
         assert_eq!(nodes[n % nodes.len()].write("home".into()).wait(), Ok(n as u64));
         if n == 50 {
-            let leader = nodes[0].status().leader.expect("one has just served");
+            let leader = nodes[0].status().leader.expect("a leader has just committed a write");
             nodes.retain(|node| node.status().id != leader);
         }
     }

@@ -8,7 +8,7 @@ use electrode_replica::{
     OnDisk, OpenError, RawNode,
 };
 
-use super::PATIENCE;
+use super::WAIT_LIMIT;
 use super::backup::eventually;
 
 #[path = "../../src/on_disk/file_counter.rs"]
@@ -32,7 +32,9 @@ impl Cluster {
     }
 
     fn member(&self, id: u8) -> Builder<RawNode> {
-        RawNode::on_disk(self.group.clone(), id, FileCounter::open).data_dir(self.path(id)).timeout(PATIENCE)
+        RawNode::on_disk(self.group.clone(), id, FileCounter::open)
+            .data_dir(self.path(id))
+            .timeout(WAIT_LIMIT)
     }
 
     fn start(&self, bootstrap: bool) -> Vec<RawNode> {
@@ -42,7 +44,7 @@ impl Cluster {
     }
 
     /// Waits until the member has exactly one finished entry with this prefix.
-    fn only(&self, id: u8, prefix: &str) -> PathBuf {
+    fn sole_entry(&self, id: u8, prefix: &str) -> PathBuf {
         eventually(|| {
             let names = fs::read_dir(self.path(id))
                 .unwrap()
@@ -61,7 +63,7 @@ impl Cluster {
     /// Counts to 20, with one checkpoint on the way.
     fn fill(&self, node: &RawNode) {
         (0..10).for_each(|_| _ = node.write(vec![0; 1 << 20]).wait().unwrap());
-        self.only(0, "snapshot-");
+        self.sole_entry(0, "snapshot-");
         (11..=20).for_each(|count| assert_eq!(add(node), count));
     }
 }
@@ -83,7 +85,7 @@ fn applied_at(node: &RawNode, count: u64) -> u64 {
 }
 
 #[test]
-fn a_restart_applies_only_what_the_files_lack_and_answers_retries() {
+fn restart_replays_only_missing_ops_and_answers_retries() {
     let cluster = Cluster::new(1, Durability::Disk);
     let node = cluster.start(true).remove(0);
     cluster.fill(&node);
@@ -91,7 +93,7 @@ fn a_restart_applies_only_what_the_files_lack_and_answers_retries() {
     let response = node.write_as(ticket, b"add".into()).wait();
     assert_eq!(node.inspect(|machine: &FileCounter| machine.snapshots.get()).wait(), Ok(0));
     drop(node);
-    let dir = cluster.only(0, "state-");
+    let dir = cluster.sole_entry(0, "state-");
     for loses_power in [false, true] {
         if loses_power {
             fs::copy(dir.join("synced"), dir.join("current")).unwrap();
@@ -131,7 +133,7 @@ fn a_replacement_keeps_one_directory_and_restarts_from_it() {
             let node = cluster.member(2).replaces_lost(count == 21).start().unwrap();
             assert_eq!(add(&node), count);
             assert!(applied_at(&node, count) <= count - 20);
-            cluster.only(2, "state-");
+            cluster.sole_entry(2, "state-");
         }
     }
 }
@@ -162,12 +164,12 @@ fn backups_of_a_group_and_of_a_directory_restore() {
 fn a_failed_commit_stops_the_member_and_loses_nothing() {
     let cluster = Cluster::new(1, Durability::Disk);
     let node = cluster.start(true).remove(0);
-    let obstacle = cluster.only(0, "state-").join("current");
-    fs::create_dir(&obstacle).unwrap();
+    let blocker = cluster.sole_entry(0, "state-").join("current");
+    fs::create_dir(&blocker).unwrap();
     let _outcome = node.write(b"add".into()).wait();
     let cause = node.join().wait().unwrap_err().to_string();
     assert!(cause.contains("Is a directory"), "{cause}");
-    fs::remove_dir(obstacle).unwrap();
+    fs::remove_dir(blocker).unwrap();
     assert_eq!(add(&cluster.start(false)[0]), 2);
 }
 
@@ -203,7 +205,7 @@ fn the_default_durability_warns_and_keeps_the_files() {
         let node = cluster.member(0).bootstrap(true).notices(notices.callback()).start().unwrap();
         assert_eq!((add(&node), notices.contain("no durability was chosen")), (1, !is_chosen));
         node.stop().wait().unwrap();
-        let dir = cluster.only(0, "state-");
+        let dir = cluster.sole_entry(0, "state-");
         // A sole member cannot fetch its state, so the files must outlast the attempt.
         drop(cluster.member(0).start());
         assert_eq!(FileCounter::open(&dir).unwrap().count(), 1);

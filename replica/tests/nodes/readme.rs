@@ -3,7 +3,7 @@
 #[expect(dead_code, reason = "compiled, but not run")]
 mod tutorial;
 
-/// The Rust code blocks of a Markdown page.
+/// Returns the Rust code blocks of a Markdown page.
 fn examples(page: &str) -> Vec<&str> {
     page.split("```rust")
         .skip(1)
@@ -16,7 +16,7 @@ fn examples(page: &str) -> Vec<&str> {
 
 /// The READMEs of both crates are doctests.
 #[test]
-fn the_front_page_shows_what_compiles() {
+fn readme_examples_match_doctests() {
     let front = include_str!("../../../README.md");
     let crates = [include_str!("../../README.md"), include_str!("../../../electrode/README.md")];
     assert_eq!(examples(front), crates.map(|page| examples(page)[0]));
@@ -24,6 +24,6 @@ fn the_front_page_shows_what_compiles() {
 }
 
 #[test]
-fn the_tutorial_shows_what_compiles() {
+fn tutorial_matches_compiled_source() {
     assert_eq!(examples(include_str!("../../../docs/tutorial.md")), [include_str!("readme/tutorial.rs")]);
 }

@@ -33,7 +33,7 @@ impl App for Counter {
     }
 }
 
-/// Release 2 also counts how often it counted, and can begin anew.
+/// Release 2 also counts its commands, and adds a reset.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Counters {
     totals: [u64; 2],
@@ -73,7 +73,7 @@ impl App for Counters {
 }
 
 #[test]
-fn old_and_new_members_work_together_until_a_new_command_comes() {
+fn old_leader_rejects_new_command() {
     let group = Group::loopback(3).unwrap();
     let old: Vec<Node<Counter>> =
         (0..2).map(|id| Node::builder(group.clone(), id).start().unwrap()).collect();
@@ -83,23 +83,23 @@ fn old_and_new_members_work_together_until_a_new_command_comes() {
     assert_eq!(old[1].write(Count::Add(3)).wait(), Ok(6));
     assert_eq!(new.read(()).wait(), Ok(6));
 
-    // The leader is an old one: it refuses what it cannot read, and nobody is harmed.
+    // The leader runs the old release, so it rejects the command before it enters the log.
     let refused = new.write(CountOrReset::Reset).wait().unwrap_err();
     assert!(refused.to_string().starts_with("not applied"), "{refused}");
     assert_eq!(old[0].write(Count::Add(1)).wait(), Ok(7));
 }
 
 #[test]
-fn a_member_that_cannot_read_a_command_stops_and_names_it() {
+fn old_follower_stops_at_new_command() {
     let group = Group::loopback(3).unwrap();
     let new: Vec<Node<Counters>> =
         (0..2).map(|id| Node::builder(group.clone(), id).start().unwrap()).collect();
     let old = Node::<Counter>::builder(group.clone(), 2).start().unwrap();
     assert_eq!(old.write(Count::Add(5)).wait(), Ok(5));
     assert_eq!(new[0].write(CountOrReset::Reset).wait(), Ok(0));
-    let ended = wait_until(&old, "it cannot go on", |status| status.stopped.is_some());
-    let why = ended.stopped.unwrap().to_string();
-    assert!(why.contains("Reset") && why.contains("older version"), "{why}");
+    let final_status = wait_until(&old, "it cannot go on", |status| status.stopped.is_some());
+    let cause = final_status.stopped.unwrap().to_string();
+    assert!(cause.contains("Reset") && cause.contains("older version"), "{cause}");
     assert!(matches!(&*old.stop().wait().unwrap_err(), Stopped::Failed(_)));
     assert_eq!(new[1].write(CountOrReset::Add(1)).wait(), Ok(1), "the others go on");
 }

@@ -1,4 +1,4 @@
-//! What becomes of requests, and that errors are right about it.
+//! The outcomes of requests, and the errors that report them.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{Visits, start, wait_until};
 
-/// What was written last.
+/// A register whose writes return the previous value.
 #[derive(Clone, Default, Serialize, Deserialize)]
-struct Note(String);
+struct Register(String);
 
-impl App for Note {
+impl App for Register {
     type Command = String;
     type Query = ();
     type Answer = String;
@@ -26,7 +26,7 @@ impl App for Note {
 }
 
 #[test]
-fn many_requests_at_a_time_wait_for_their_turn() {
+fn requests_beyond_limit_are_queued() {
     let group = Group::loopback(3).unwrap();
     let nodes: Vec<Node<Visits>> =
         (0..3).map(|id| Node::builder(group.clone(), id).requests_max(4).start().unwrap()).collect();
@@ -40,17 +40,17 @@ fn many_requests_at_a_time_wait_for_their_turn() {
 }
 
 #[test]
-fn long_values_travel_in_parts() {
-    let nodes = start::<Note>(&Group::loopback(3).unwrap());
+fn large_values_are_fragmented() {
+    let nodes = start::<Register>(&Group::loopback(3).unwrap());
     for node in &nodes {
         let text = "v".repeat(300_000 + usize::from(node.status().id));
-        let answer = node.write(text.clone()).wait();
-        // The old text is longer than an answer to a write may be: it is applied, and says so.
+        let response = node.write(text.clone()).wait();
+        // The previous value exceeds the response limit, so the error reports that the write was applied.
         let first = node.status().id == 0;
         assert!(if first {
-            answer == Ok(String::new())
+            response == Ok(String::new())
         } else {
-            answer == Err(WriteError::Applied(Reason::AnswerTooLong))
+            response == Err(WriteError::Applied(Reason::AnswerTooLong))
         });
         assert_eq!(nodes[0].read(()).wait().as_ref(), Ok(&text));
         assert_eq!(nodes[2].read(()).wait(), Ok(text));
@@ -60,7 +60,7 @@ fn long_values_travel_in_parts() {
 }
 
 #[test]
-fn without_a_quorum_an_error_says_whether_it_may_still_be_applied() {
+fn errors_without_quorum_report_outcome() {
     let group = Group::loopback(3).unwrap();
     let builder = |id| Node::<Visits>::builder(group.clone(), id).timeout(Duration::from_millis(400));
     let alone = builder(0).start().unwrap();
@@ -73,13 +73,13 @@ fn without_a_quorum_an_error_says_whether_it_may_still_be_applied() {
     drop(others);
     let error = alone.write("home".into()).wait().unwrap_err();
     assert!(matches!(error, WriteError::Unknown(_)), "it is in the leader's log: {error}");
-    assert!(alone.read("home".into()).wait().is_err(), "a read that cannot be proven is not answered");
-    assert_eq!(alone.read_local("home".into()).wait(), Ok(1), "this one may be old");
+    assert!(alone.read("home".into()).wait().is_err(), "a linearizable read needs a quorum");
+    assert_eq!(alone.read_local("home".into()).wait(), Ok(1), "a local read does not");
 }
 
-/// Bytes that the application cannot read use up a number of the session, and the group never hears of that session.
+/// A refused write uses up a request number without registering its session in the client table.
 #[test]
-fn what_was_refused_does_not_cast_doubt_on_what_follows() {
+fn refused_write_does_not_affect_later_writes() {
     let group = Group::loopback(3).unwrap();
     let nodes = start::<Visits>(&group);
     let client = RawClient::connect(&group).unwrap();
@@ -95,7 +95,7 @@ fn what_was_refused_does_not_cast_doubt_on_what_follows() {
 }
 
 #[test]
-fn other_processes_have_the_same_requests() {
+fn remote_client_survives_failover() {
     let group = Group::loopback(3).unwrap();
     let mut nodes = start::<Visits>(&group);
     let client = Client::<Visits>::connect(&group).unwrap();
@@ -110,44 +110,40 @@ fn other_processes_have_the_same_requests() {
     assert_eq!(nodes[0].read("home".into()).wait(), Ok(30));
 }
 
-/// The caller ends after its write and before it notes the answer: its next life repeats the write.
+/// The caller crashes before it records the response, and repeats the write after its restart.
 #[test]
-fn a_ticket_outlives_its_caller() {
+fn ticket_survives_caller_restart() {
     let group = Group::loopback(3).unwrap();
     let nodes = start::<Visits>(&group);
-    let kept = serde_json::to_string(&nodes[0].session().wait().unwrap()).unwrap();
-    let ticket: Ticket = serde_json::from_str(&kept).unwrap();
+    let stored = serde_json::to_string(&nodes[0].session().wait().unwrap()).unwrap();
+    let ticket: Ticket = serde_json::from_str(&stored).unwrap();
     assert_eq!(nodes[0].write_as(ticket, "home".into()).wait(), Ok(1));
     assert_eq!(nodes[1].write("home".into()).wait(), Ok(2));
-    let next_life = Client::<Visits>::connect(&group).unwrap();
-    assert_eq!(
-        next_life.write_as(ticket, "home".into()).wait(),
-        Ok(1),
-        "its first answer, and no third visit"
-    );
-    assert_eq!(next_life.write_as(ticket.next(), "home".into()).wait(), Ok(3));
+    let restarted = Client::<Visits>::connect(&group).unwrap();
+    assert_eq!(restarted.write_as(ticket, "home".into()).wait(), Ok(1), "the retry gets the stored response");
+    assert_eq!(restarted.write_as(ticket.next(), "home".into()).wait(), Ok(3));
 
-    let old = next_life.write_as(ticket, "home".into()).wait();
-    assert_eq!(old, Err(WriteError::Unknown(Reason::Superseded)), "its answer is not kept any more");
+    let old = restarted.write_as(ticket, "home".into()).wait();
+    assert_eq!(old, Err(WriteError::Unknown(Reason::Superseded)), "the response is no longer stored");
 
-    // Nobody takes this one, and whether the life before had it applied is not known here.
+    // No member receives this write, but the caller may have sent it before its restart.
     drop(nodes);
-    let error = next_life.write_as(ticket.next().next(), "home".into()).wait().unwrap_err();
+    let error = restarted.write_as(ticket.next().next(), "home".into()).wait().unwrap_err();
     assert!(matches!(error, WriteError::Unknown(_)), "{error}");
     let damaged = ["session", "number"].map(|field| {
-        let mut kept: serde_json::Value = serde_json::from_str(&kept).unwrap();
-        kept[field] = 0.into();
-        kept
+        let mut stored: serde_json::Value = serde_json::from_str(&stored).unwrap();
+        stored[field] = 0.into();
+        stored
     });
-    assert!(damaged.into_iter().all(|kept| serde_json::from_value::<Ticket>(kept).is_err()));
+    assert!(damaged.into_iter().all(|stored| serde_json::from_value::<Ticket>(stored).is_err()));
 }
 
-/// The question is at fault, not the members: each of them would panic in turn.
+/// Stopping would not help, because the query would make each member panic in turn.
 #[test]
-fn a_panic_at_a_question_harms_nobody_else() {
+fn query_panic_stops_no_member() {
     #[derive(Clone, Default, Serialize, Deserialize)]
-    struct Picky;
-    impl App for Picky {
+    struct Divider;
+    impl App for Divider {
         type Command = ();
         type Query = u64;
         type Answer = u64;
@@ -158,7 +154,7 @@ fn a_panic_at_a_question_harms_nobody_else() {
             100 / number
         }
     }
-    let nodes = start::<Picky>(&Group::loopback(3).unwrap());
+    let nodes = start::<Divider>(&Group::loopback(3).unwrap());
     for node in &nodes {
         assert_eq!(node.read(0).wait(), Err(Reason::Refused));
         assert_eq!(node.read_local(0).wait(), Err(Reason::Refused));
@@ -168,7 +164,7 @@ fn a_panic_at_a_question_harms_nobody_else() {
 }
 
 #[test]
-fn whoever_gives_up_before_it_is_sent_changes_nothing() {
+fn unpolled_write_is_not_sent() {
     let nodes = start::<Visits>(&Group::loopback(3).unwrap());
     drop(nodes[0].write("home".into()));
     assert_eq!(nodes[0].read("home".into()).wait(), Ok(0));

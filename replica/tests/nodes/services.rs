@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 use electrode_replica::{App, At, Client, Group, Node, RawClient, RawNode, Reason, Typed, WriteError};
 use serde::{Deserialize, Serialize};
 
-use super::{PATIENCE, Visits, start, wait_until};
+use super::{Visits, WAIT_LIMIT, start, wait_until};
 
-fn patient_group() -> Group {
+fn group_with_long_timeout() -> Group {
     let mut group = Group::loopback(3).unwrap();
-    group.timeouts.request_timeout_ms = PATIENCE.as_millis() as u64;
+    group.timeouts.request_timeout_ms = WAIT_LIMIT.as_millis() as u64;
     group
 }
 
 #[test]
 fn pipelined_writes_keep_their_order_through_a_failover() {
     for is_remote in [false, true] {
-        let group = patient_group();
+        let group = group_with_long_timeout();
         let (mut nodes, client) = (start::<Visits>(&group), Client::<Visits>::connect(&group).unwrap());
         let leader = wait_until(&nodes[0], "a leader", |status| status.leader.is_some()).leader.unwrap();
         let mut leader = Some(nodes.remove(leader.into()));
@@ -35,7 +35,7 @@ fn pipelined_writes_keep_their_order_through_a_failover() {
 
 #[test]
 fn a_write_for_a_past_view_is_not_applied() {
-    let mut nodes = start::<Visits>(&patient_group());
+    let mut nodes = start::<Visits>(&group_with_long_timeout());
     let status = wait_until(&nodes[0], "a leader", |status| status.leader.is_some());
     nodes.remove(status.leader.unwrap().into());
     for node in &nodes {
@@ -49,7 +49,7 @@ fn a_write_for_a_past_view_is_not_applied() {
 
 #[test]
 fn a_member_that_has_applied_the_last_op_sees_the_write() {
-    let nodes = start::<Visits>(&patient_group());
+    let nodes = start::<Visits>(&group_with_long_timeout());
     for (count, node) in (1..=30).zip(nodes.iter().cycle()) {
         let writer = node.writer();
         assert_eq!((writer.last_op(), writer.write("home".into()).wait()), (0, Ok(count)));
@@ -85,7 +85,7 @@ fn queued_calls_time_out_together() {
     calls.retain_mut(|call| Pin::new(call).poll(&mut Context::from_waker(Waker::noop())) == Poll::Pending);
     for call in calls {
         assert!(matches!(call.wait(), Err(WriteError::NotApplied(Reason::NotServed(_)))));
-        assert!(since.elapsed() < PATIENCE);
+        assert!(since.elapsed() < WAIT_LIMIT);
     }
 }
 
@@ -105,7 +105,7 @@ fn long_responses_reach_the_caller_and_survive_the_leader() {
             self.0.clone()
         }
     }
-    let group = patient_group();
+    let group = group_with_long_timeout();
     let (mut nodes, client) = (start::<Swap>(&group), Client::<Swap>::connect(&group).unwrap());
     let texts = [0, 1100, 1400, 150_000, 30_000, 0].map(|bytes| "v".repeat(bytes));
     for writer in [nodes[0].writer(), nodes[1].writer(), client.writer()] {
@@ -148,7 +148,7 @@ fn timers_fire_at_the_same_ops_everywhere_without_requests() {
             self.1.push(at.op());
         }
     }
-    let mut nodes = start::<Alarms>(&patient_group());
+    let mut nodes = start::<Alarms>(&group_with_long_timeout());
     nodes[0].write(vec![1500, 700, 10]).wait().unwrap();
     let leader = nodes[0].status().leader;
     nodes.retain(|node| Some(node.status().id) != leader);

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use electrode_replica::testing::{Request, Simulation};
-use electrode_replica::{App, At, Changes, Ground, Halt, Image, RestoreError, StateMachine};
+use electrode_replica::{App, At, CacheKey, Halt, Image, Invalidations, RestoreError, StateMachine};
 use electrode_testkit::by_tier;
 use serde::{Deserialize, Serialize};
 
@@ -52,11 +52,11 @@ impl<const BUG: u8> App for Bank<BUG> {
         if BUG == UNSAVED_FIELD { self.transfers } else { self.balances[account] }
     }
 
-    fn ground(&self, account: &usize) -> Option<Ground> {
-        (BUG != UNSAVED_FIELD).then(|| Ground::new(&[*account as u8]))
+    fn ground(&self, account: &usize) -> Option<CacheKey> {
+        (BUG != UNSAVED_FIELD).then(|| CacheKey::new(&[*account as u8]))
     }
 
-    fn changes(transfer: &Transfer, changes: &mut Changes) {
+    fn changes(transfer: &Transfer, changes: &mut Invalidations) {
         changes.key(&[transfer.from as u8]);
         if BUG != STALE_CACHE {
             changes.key(&[transfer.to as u8]);
@@ -151,18 +151,18 @@ struct Register {
 }
 
 impl StateMachine for Register {
-    fn apply(&mut self, command: &[u8], _: At, answer: &mut Vec<u8>) -> Result<(), Halt> {
-        answer.extend(self.value.len().to_le_bytes());
+    fn apply(&mut self, command: &[u8], _: At, response: &mut Vec<u8>) -> Result<(), Halt> {
+        response.extend(self.value.len().to_le_bytes());
         self.value = command.to_vec();
         Ok(())
     }
 
-    fn read(&self, _: &[u8], answer: &mut Vec<u8>) {
-        answer.extend(&self.value);
+    fn read(&self, _: &[u8], response: &mut Vec<u8>) {
+        response.extend(&self.value);
     }
 
-    fn read_at_time(&self, query: &[u8], time_ms: u64, answer: &mut Vec<u8>) {
-        if query == b"time" { answer.extend(time_ms.to_le_bytes()) } else { self.read(query, answer) }
+    fn read_at_time(&self, query: &[u8], time_ms: u64, response: &mut Vec<u8>) {
+        if query == b"time" { response.extend(time_ms.to_le_bytes()) } else { self.read(query, response) }
     }
 
     fn image(&self) -> Image {

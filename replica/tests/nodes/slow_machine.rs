@@ -8,7 +8,7 @@ use electrode_replica::{
     At, Builder, Group, Halt, Health, Image, Node, RawNode, Reason, RestoreError, Role, StateMachine,
 };
 
-use super::{PATIENCE, Visits};
+use super::{Visits, WAIT_LIMIT};
 
 /// Blocks one kind of call, and records whether a call has arrived.
 #[derive(Default)]
@@ -27,7 +27,7 @@ impl Latch {
     fn pass(&self, call: &str) {
         let mut state = self.0.lock().unwrap();
         state.1 |= state.0 == call;
-        drop(self.1.wait_timeout_while(state, 2 * PATIENCE, |state| state.0 == call));
+        drop(self.1.wait_timeout_while(state, 2 * WAIT_LIMIT, |state| state.0 == call));
     }
 
     fn wait_for_call(&self) {
@@ -73,10 +73,10 @@ impl StateMachine for Counter {
 
 fn builder(group: &Group, id: u8, latch: &Arc<Latch>) -> Builder<RawNode> {
     let latch = Arc::clone(latch);
-    RawNode::builder(group.clone(), id, move || Counter(0, Arc::clone(&latch))).timeout(PATIENCE)
+    RawNode::builder(group.clone(), id, move || Counter(0, Arc::clone(&latch))).timeout(WAIT_LIMIT)
 }
 
-/// Three members that have applied one write, the leader first.
+/// Starts three members and applies one write. The leader is returned first.
 fn start(mut builder: impl FnMut(u8, &Arc<Latch>) -> Builder<RawNode>) -> [(RawNode, Arc<Latch>); 3] {
     let mut members = [0, 1, 2]
         .map(|id| (id, Arc::default()))
@@ -99,13 +99,13 @@ fn wait_for_count(node: &RawNode, count: u8) {
 fn eventually(what: &str, holds: impl Fn() -> bool) {
     let since = Instant::now();
     while !holds() {
-        assert!(since.elapsed() < PATIENCE, "{what}");
+        assert!(since.elapsed() < WAIT_LIMIT, "{what}");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
 fn metric(node: &RawNode, name: &str) -> f64 {
-    let metrics = node.probes().metrics(PATIENCE).expect("the node responds");
+    let metrics = node.probes().metrics(WAIT_LIMIT).expect("the node responds");
     let value = metrics.lines().find_map(|line| line.strip_prefix(&format!("electrode_{name} ")));
     value.map_or(0.0, |value| value.parse().unwrap())
 }
@@ -144,7 +144,7 @@ fn a_leader_that_hangs_is_replaced_and_can_be_stopped() {
     let waiter = std::thread::spawn(move || waiter.wait());
     latch.block("apply");
     assert_eq!(write(&follower), 2);
-    eventually("it reports the hang", || leader.probes().health(PATIENCE) == Health::Hung);
+    eventually("it reports the hang", || leader.probes().health(WAIT_LIMIT) == Health::Hung);
     leader.stop().wait().unwrap();
     assert!(matches!(waiter.join().unwrap(), Err(Reason::Stopped(_))));
     assert!(notices.iter().any(|notice| notice.contains("the state machine hangs: one apply call")));
@@ -173,7 +173,7 @@ fn both_ends_of_a_state_transfer_respond_while_their_machines_block() {
     assert!(metric(&restarted, "transfer_bytes") < f64::from(13 << 20));
     receiver.block("index");
     receiver.wait_for_call();
-    assert_eq!(restarted.probes().health(PATIENCE), Health::NotReady(Role::Recovering));
+    assert_eq!(restarted.probes().health(WAIT_LIMIT), Health::NotReady(Role::Recovering));
     receiver.release();
     wait_for_count(&restarted, 2);
 }
@@ -189,7 +189,7 @@ fn callbacks_may_use_the_node_and_panic() {
     };
     let (on_notice, group) = (callback.clone(), Group::loopback(1).unwrap());
     let node = Node::<Visits>::builder(group, 0)
-        .timeout(PATIENCE)
+        .timeout(WAIT_LIMIT)
         .notices(move |notice| _ = notice.to_string().starts_with("leads").then(&on_notice))
         .on_reload(move |_| callback())
         .start()

@@ -11,7 +11,7 @@ use electrode_replica::wire::batch::BatchEntry;
 use electrode_replica::{App, At, Builder, Group, Node, Notice, Typed, testing};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::PATIENCE;
+use super::WAIT_LIMIT;
 
 /// Serde writes the address in its compact form, but expects the textual form inside a tagged enum.
 #[derive(Clone, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ impl App for Undecodable {
 
 fn start_with_warnings<A: App>(builder: Builder<Node<A>>) -> (Node<A>, Receiver<String>) {
     let (sender, warnings) = channel();
-    let builder = builder.timeout(PATIENCE).notices(move |notice| {
+    let builder = builder.timeout(WAIT_LIMIT).notices(move |notice| {
         if let Notice::Warning(text) = notice {
             let _ = sender.send(text.to_owned());
         }
@@ -53,7 +53,7 @@ fn start_with_warnings<A: App>(builder: Builder<Node<A>>) -> (Node<A>, Receiver<
 }
 
 fn wait_for_warning(warnings: &Receiver<String>, parts: &[&str]) {
-    let mut warnings = std::iter::from_fn(|| warnings.recv_timeout(PATIENCE).ok());
+    let mut warnings = std::iter::from_fn(|| warnings.recv_timeout(WAIT_LIMIT).ok());
     assert!(warnings.any(|text| parts.iter().all(|part| text.contains(part))), "no warning with {parts:?}");
 }
 
@@ -107,8 +107,8 @@ fn an_undecodable_state_is_reported_in_memory_mode() {
 
 #[test]
 #[should_panic(expected = "cannot be restored")]
-fn same_decodes_the_state_after_the_last_command() {
-    testing::same::<Undecodable>([String::new()]);
+fn determinism_check_decodes_final_state() {
+    testing::assert_deterministic::<Undecodable>([String::new()]);
 }
 
 /// A counter that its clones share. What the library learns about a type holds for the process, so each test has its own.
@@ -144,8 +144,8 @@ impl<const TEST: u8> App for Shared<TEST> {
 
 #[test]
 #[should_panic(expected = "command 1 changes a clone")]
-fn same_finds_a_clone_that_shares_the_state() {
-    testing::same::<Shared<0>>([(); 10]);
+fn determinism_check_detects_shared_clone() {
+    testing::assert_deterministic::<Shared<0>>([(); 10]);
 }
 
 #[test]

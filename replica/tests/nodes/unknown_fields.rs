@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use electrode_replica::{App, At, Halt, StateMachine, Typed, Verb, pack};
+use electrode_replica::{App, At, Halt, RequestKind, StateMachine, Typed, pack};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -59,7 +59,7 @@ impl<const VERSION: u32> App for New<VERSION> {
 
 fn apply(command: &[u8]) -> Result<(), Halt> {
     let applied = Typed(Old).apply(command, At::new(1, 0), &mut Vec::new());
-    assert_eq!(Typed(Old).check(command, Verb::Write).is_some(), applied.is_ok(), "the leader agrees");
+    assert_eq!(Typed(Old).check(command, RequestKind::Write).is_some(), applied.is_ok(), "the leader agrees");
     applied
 }
 

@@ -9,7 +9,7 @@ use electrode_replica::{
 use serde::{Deserialize, Serialize};
 
 use super::backup::eventually;
-use super::{Notices, PATIENCE, boxed, elect};
+use super::{Notices, WAIT_LIMIT, boxed, elect};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Old {
@@ -159,7 +159,7 @@ impl Cluster {
         let mut group = Group::loopback(3).unwrap();
         group.set_durability(durability);
         (group.timeouts.heartbeat_interval_ms, group.timeouts.request_timeout_ms) =
-            (5, PATIENCE.as_millis() as u64);
+            (5, WAIT_LIMIT.as_millis() as u64);
         let mut cluster = Self {
             group,
             nodes: Vec::new(),
@@ -212,7 +212,7 @@ impl Cluster {
 
     fn wait_for_alarm(&self, is_raised: bool) {
         let has_alarm =
-            |node: &RawNode| node.probes().metrics(PATIENCE).unwrap().contains("electrode_diverged 1.0");
+            |node: &RawNode| node.probes().metrics(WAIT_LIMIT).unwrap().contains("electrode_diverged 1.0");
         eventually(|| (self.nodes.iter().any(has_alarm) == is_raised).then_some(()).ok_or(is_raised));
     }
 

@@ -1,4 +1,5 @@
-//! Rounds that contend for a key take turns in order of arrival. Otherwise the replica closest to the leader would win every conflict.
+//! Key reservations, by which contending script rounds run in order of arrival. Otherwise the replica closest
+//! to the leader would win every conflict.
 //!
 //! Reservations are advisory: plain writes ignore them, and watches alone make a commit safe. All replicas must use the same limits.
 

@@ -10,7 +10,7 @@ use super::{SOURCE_BYTES_MAX, Sha};
 use crate::image_fields::{NUMBER_BYTES, read_length, read_string, write_number, write_string};
 
 const BYTES_MAX: usize = 16 << 20;
-/// What a script counts besides its text.
+/// The overhead that each script counts towards the limit.
 const OVERHEAD_BYTES: usize = 256;
 
 /// Cloning takes constant time.

@@ -1,12 +1,12 @@
 //! The store behind the leader of a one-member group, in virtual time.
 
 use electrode::types::ReplicaId;
-use electrode_replica::Maker;
+use electrode_replica::Factory;
 use electrode_replica::wire::message::{ClientRequest, LOCAL, Packet, READ, ReplyStatus};
-use electrode_replica::{StateMachine, Verb};
+use electrode_replica::{RequestKind, StateMachine};
 
 use super::*;
-use electrode_replica::core::{Action, Memory, Replica, ReplicaConfig};
+use electrode_replica::core::{Action, Replica, ReplicaConfig, StoredState};
 
 const MS: u64 = 1_000_000;
 const EPOCH_MS: u64 = 1_800_000_000_000;
@@ -18,9 +18,9 @@ struct Leader {
 }
 
 impl Leader {
-    fn new(make: fn() -> KvStore) -> Self {
+    fn new(factory: fn() -> KvStore) -> Self {
         let config = ReplicaConfig::new(ReplicaId(0), 1, 1, 1);
-        let replica = Replica::start_with(0, config, Memory::Nothing, Maker::new(make)).unwrap();
+        let replica = Replica::start_with(0, config, StoredState::Nothing, Factory::new(factory)).unwrap();
         let mut leader = Self { replica, now: 0, clients: 0 };
         leader.idle(1);
         assert!(leader.replica.is_leading());
@@ -83,7 +83,7 @@ impl Leader {
         let mut leader = Self::new(KvStore::default);
         leader.replica.set_state_bytes_max(400_000);
         let stored = (0..10_000_u32).find(|n| {
-            leader.call(Command::SetWith { key: &n.to_le_bytes(), value: b"v", options: within(600) })
+            leader.call(Command::SetWith { key: &n.to_le_bytes(), value: b"v", options: expires_in(600) })
                 == "Full"
         });
         assert!(stored > Some(2000));
@@ -119,7 +119,7 @@ fn a_write_is_retried_while_expired_keys_fill_the_store() {
 fn a_ttl_counts_down_between_ops() {
     let mut leader = Leader::new(KvStore::default);
     let ttl = Command::Ttl { key: b"k" };
-    leader.call(set_with("k", "v", within(250)));
+    leader.call(set_with("k", "v", expires_in(250)));
     assert_eq!(leader.call(ttl), "Integer(250)");
     leader.idle(100);
     let before = leader.replica.applied();
@@ -136,9 +136,9 @@ fn a_ttl_counts_down_between_ops() {
 #[test]
 fn a_transaction_at_the_size_limit_is_applied_whole_or_refused() {
     let first = encoded(Command::Set { key: b"first", value: b"1" });
-    let seconds =
+    let second_commands =
         [Command::Set { key: b"big", value: &[0; 50] }, Command::Append { key: b"big", value: b"x" }];
-    for second in seconds.map(encoded) {
+    for second in second_commands.map(encoded) {
         for in_flight in [0, 30] {
             let mut leader = Leader::new(|| {
                 let mut store = KvStore::default().with_bytes_max(2 << 20);
@@ -181,7 +181,7 @@ fn the_leader_refuses_a_request_with_too_much_scan_work() {
         let scan = encoded(Command::Scan { database: 0, cursor: 0, count, pattern });
         let scans = vec![&scan[..]; times];
         let many = encoded(Command::Many { commands: Strings::new(&scans) });
-        KvStore::default().check(&many, Verb::Write).is_some()
+        KvStore::default().check(&many, RequestKind::Write).is_some()
     };
     assert!(accepts(2, u32::MAX, b"*a*b") && !accepts(3, 1, b"*a*b"));
     assert!(accepts(16, 10_000, b"user:*") && accepts(256, 100, b""));

@@ -1,4 +1,4 @@
-//! The store against a model that is too simple to be wrong.
+//! Property tests that compare the store with a simple reference model.
 
 use super::*;
 use proptest::prelude::*;
@@ -27,7 +27,7 @@ pub(super) const KEYS: u8 = 4;
 pub(super) fn step() -> impl Strategy<Value = Step> {
     let key = || 0..KEYS;
     let keys = || proptest::collection::vec(0..KEYS, 0..4);
-    // Often a number.
+    // Values are often numeric, so that INCR succeeds.
     let value = || prop_oneof![(-3i64..30).prop_map(|n| n.to_string().into_bytes()), Just(b"text".to_vec())];
     let condition =
         prop_oneof![Just(None), Just(Some(SetCondition::Absent)), Just(Some(SetCondition::Present))];
@@ -75,34 +75,34 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
 
 pub(super) fn perform(store: &mut KvStore, step: &Step) -> String {
     let all: Vec<[u8; 1]> = (0..=255).map(|k| [k]).collect();
-    let one = |k: u8| &all[usize::from(k)][..];
-    let several = |keys: &[u8]| keys.iter().map(|k| one(*k)).collect::<Vec<_>>();
+    let bytes = |k: u8| &all[usize::from(k)][..];
+    let list = |keys: &[u8]| keys.iter().map(|k| bytes(*k)).collect::<Vec<_>>();
     match step {
-        Step::Get(k) => said(store, Command::Get { key: one(*k) }),
+        Step::Get(k) => show(store, Command::Get { key: bytes(*k) }),
         Step::Set(k, value, options) => {
-            said(store, Command::SetWith { key: one(*k), value, options: *options })
+            show(store, Command::SetWith { key: bytes(*k), value, options: *options })
         }
-        Step::Del(keys) => said(store, Command::DelMany { keys: Strings::new(&several(keys)) }),
-        Step::Exists(keys) => said(store, Command::Exists { keys: Strings::new(&several(keys)) }),
-        Step::MGet(keys) => said(store, Command::MGet { keys: Strings::new(&several(keys)) }),
+        Step::Del(keys) => show(store, Command::DelMany { keys: Strings::new(&list(keys)) }),
+        Step::Exists(keys) => show(store, Command::Exists { keys: Strings::new(&list(keys)) }),
+        Step::MGet(keys) => show(store, Command::MGet { keys: Strings::new(&list(keys)) }),
         Step::MSet(pairs) => {
-            let strings: Vec<_> = pairs.iter().flat_map(|(k, v)| [one(*k), one(*v)]).collect();
-            said(store, Command::MSet { pairs: Strings::new(&strings) })
+            let strings: Vec<_> = pairs.iter().flat_map(|(k, v)| [bytes(*k), bytes(*v)]).collect();
+            show(store, Command::MSet { pairs: Strings::new(&strings) })
         }
-        Step::IncrBy(k, delta) => said(store, Command::IncrBy { key: one(*k), delta: *delta }),
-        Step::Append(k, value) => said(store, Command::Append { key: one(*k), value }),
-        Step::Strlen(k) => said(store, Command::Strlen { key: one(*k) }),
+        Step::IncrBy(k, delta) => show(store, Command::IncrBy { key: bytes(*k), delta: *delta }),
+        Step::Append(k, value) => show(store, Command::Append { key: bytes(*k), value }),
+        Step::Strlen(k) => show(store, Command::Strlen { key: bytes(*k) }),
         Step::Expire(k, ms, absolute, condition) => {
-            let (key, ms, absolute, condition) = (one(*k), *ms, *absolute, *condition);
-            said(store, Command::Expire { key, ms, absolute, condition })
+            let (key, ms, absolute, condition) = (bytes(*k), *ms, *absolute, *condition);
+            show(store, Command::Expire { key, ms, absolute, condition })
         }
-        Step::Persist(k) => said(store, Command::Persist { key: one(*k) }),
-        Step::Ttl(k) => said(store, Command::Ttl { key: one(*k) }),
-        Step::DbSize => said(store, Command::DbSize),
+        Step::Persist(k) => show(store, Command::Persist { key: bytes(*k) }),
+        Step::Ttl(k) => show(store, Command::Ttl { key: bytes(*k) }),
+        Step::DbSize => show(store, Command::DbSize),
     }
 }
 
-/// A plain map; whatever is due is looked for from end to end, and gone at once.
+/// A plain map that removes expired keys eagerly.
 #[derive(Default)]
 pub(super) struct Model {
     now: i64,
@@ -161,7 +161,7 @@ impl Model {
             }
             Step::IncrBy(k, delta) => {
                 let (old, at) = pairs.get(k).cloned().unwrap_or((b"0".to_vec(), None));
-                // A number is what a number is printed as.
+                // Only the canonical decimal form is valid.
                 let parsed = text(&old).parse::<i64>().ok().filter(|n| n.to_string() == text(&old));
                 let Some(old) = parsed else { return Failure::NotAnInteger.to_string() };
                 let Some(sum) = old.checked_add(*delta) else { return Failure::Overflow.to_string() };
@@ -206,13 +206,13 @@ proptest! {
     #[test]
     fn agrees_with_a_plain_map(steps in proptest::collection::vec((step(), 0i64..250), 0..80)) {
         let (mut store, mut model) = (KvStore::default(), Model::default());
-        // So much is due already that nothing of what follows is dropped early.
+        // A backlog of expired pairs keeps the test's keys from being freed, which exercises lazy expiry.
         for filler in 0..1000u16 {
             store.set(&filler.to_be_bytes(), b"", Some(1));
         }
         store.advance(1);
         model.advance(1);
-        // Mostly forward, now and then a leader whose clock is behind.
+        // Time mostly advances, but sometimes lags as after a leader change.
         let mut base = 0;
         for (step, jump) in &steps {
             base += jump / 50;
@@ -222,7 +222,7 @@ proptest! {
             prop_assert_eq!(perform(&mut store, step), model.perform(step), "{:?}", step);
             prop_assert_eq!(store.len(), model.pairs.len());
         }
-        // The running hash is that of the pairs, however they came to be, and nothing is left of what went.
+        // After all expired pairs are freed, the digest depends only on the remaining pairs.
         for _ in 0..1000 {
             store.advance(0);
         }
@@ -237,7 +237,7 @@ proptest! {
     }
 
     #[test]
-    fn a_read_changes_nothing_and_says_what_applying_says(
+    fn read_matches_apply_and_changes_nothing(
         steps in proptest::collection::vec(step(), 0..30), last in step(),
     ) {
         let mut store = KvStore::default();
@@ -291,7 +291,7 @@ Command::Commit { watched: &[7; 16], commands: Strings::new(&[b"\x03\0\0\0\0\0"]
         ] {
             let bytes = encoded(command);
             prop_assert_eq!(Command::parse(&bytes), Ok(command));
-            // A prefix may be another command, never a panic.
+            // A truncated command may still parse, but must not panic.
             let _ = Command::parse(&bytes[..cut.index(bytes.len())]);
         }
     }

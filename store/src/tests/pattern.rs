@@ -14,7 +14,7 @@ fn results_and_comparison_counts_equal_those_of_the_released_matcher() {
         };
         let (key, pattern) = (text(b"aaab-]\\\0\xff"), text(b"aab***?[[]^--\\\0\xff"));
         let [mut old, mut new] = [round % 30; 2];
-        let expected = is_like(&key, &pattern, &mut old);
+        let expected = reference_match(&key, &pattern, &mut old);
         let found = Pattern::new(&pattern).matches(&key, &mut new);
         assert_eq!(found.zip(Some(new)), expected.zip(Some(old)), "{key:?} {pattern:?}");
         seen.insert(found);
@@ -23,9 +23,9 @@ fn results_and_comparison_counts_equal_those_of_the_released_matcher() {
 }
 
 /// The released matcher, unchanged.
-fn is_like(key: &[u8], pattern: &[u8], comparisons: &mut usize) -> Option<bool> {
+fn reference_match(key: &[u8], pattern: &[u8], comparisons: &mut usize) -> Option<bool> {
     let (mut at, mut from) = (0, 0);
-    // Behind the last star, and what of the key it has taken so far: only that one has to be tried again.
+    // The pattern and key positions after the last star, which is the only one that backtracks.
     let mut star = None;
     while at < key.len() {
         *comparisons = comparisons.checked_sub(1)?;
@@ -36,7 +36,7 @@ fn is_like(key: &[u8], pattern: &[u8], comparisons: &mut usize) -> Option<bool> 
                 continue;
             }
             Some(_) => {
-                if let Some(length) = one(key[at], &pattern[from..]) {
+                if let Some(length) = match_token(key[at], &pattern[from..]) {
                     (at, from) = (at + 1, from + length);
                     continue;
                 }
@@ -44,44 +44,44 @@ fn is_like(key: &[u8], pattern: &[u8], comparisons: &mut usize) -> Option<bool> 
             None if pattern.is_empty() => return Some(true),
             None => {}
         }
-        let Some((behind, taken)) = star else { return Some(false) };
-        star = Some((behind, taken + 1));
-        (at, from) = (taken + 1, behind);
+        let Some((after_star, consumed)) = star else { return Some(false) };
+        star = Some((after_star, consumed + 1));
+        (at, from) = (consumed + 1, after_star);
     }
     Some(pattern[from..].iter().all(|byte| *byte == b'*'))
 }
 
-/// How much of the pattern stands for this byte, if it does.
-fn one(byte: u8, pattern: &[u8]) -> Option<usize> {
+/// Returns the length of the pattern's first token if that matches `byte`.
+fn match_token(byte: u8, pattern: &[u8]) -> Option<usize> {
     match pattern {
         [b'?', ..] => Some(1),
         [b'\\', literal, ..] => (*literal == byte).then_some(2),
         [b'[', rest @ ..] => {
-            let is_not = rest.first() == Some(&b'^');
-            let (mut at, mut has) = (usize::from(is_not), false);
+            let is_negated = rest.first() == Some(&b'^');
+            let (mut at, mut found) = (usize::from(is_negated), false);
             loop {
                 match &rest[at.min(rest.len())..] {
-                    // One that is not closed ends with the pattern.
+                    // An unclosed class ends with the pattern.
                     [] => break,
                     [b']', ..] => {
                         at += 1;
                         break;
                     }
                     [b'\\', literal, ..] => {
-                        has |= *literal == byte;
+                        found |= *literal == byte;
                         at += 2;
                     }
                     [a, b'-', b, ..] => {
-                        has |= (*a.min(b)..=*a.max(b)).contains(&byte);
+                        found |= (*a.min(b)..=*a.max(b)).contains(&byte);
                         at += 3;
                     }
                     [literal, ..] => {
-                        has |= *literal == byte;
+                        found |= *literal == byte;
                         at += 1;
                     }
                 }
             }
-            (has != is_not).then_some(1 + at)
+            (found != is_negated).then_some(1 + at)
         }
         [literal, ..] => (*literal == byte).then_some(1),
         [] => None,

@@ -2,7 +2,7 @@
 
 use electrode::types::OpNumber;
 use electrode_replica::wire::batch::BatchEntry;
-use electrode_replica::{Changes, StateMachine, Verb};
+use electrode_replica::{Invalidations, RequestKind, StateMachine};
 use proptest::prelude::*;
 
 use super::*;
@@ -16,31 +16,31 @@ fn apply(store: &mut KvStore, command: &[u8]) -> Vec<u8> {
     result
 }
 
-fn beginning(round: u64, reserve: Reserve, names: &[&[u8]]) -> Vec<u8> {
+fn begin_command(round: u64, reserve: Reserve, names: &[&[u8]]) -> Vec<u8> {
     ScriptCommand::Begin { round, reserve, lease_ms: 100, names: Strings::new(names) }.encoded().unwrap()
 }
 
 /// `None` if the round has to wait.
 fn begin(store: &mut KvStore, round: u64, reserve: Reserve, names: &[&[u8]]) -> Option<Watched> {
-    let result = apply(store, &beginning(round, reserve, names));
+    let result = apply(store, &begin_command(round, reserve, names));
     let Outcome::Results(results) = Outcome::parse(&result).unwrap() else { return None };
-    let Ok(Outcome::Integer(turn)) = Outcome::parse(results.iter().next()??) else { panic!("{result:?}") };
+    let Ok(Outcome::Integer(seq)) = Outcome::parse(results.iter().next()??) else { panic!("{result:?}") };
     let mut watched = Watched::default();
-    watched.add(names, turn as u64);
+    watched.add(names, seq as u64);
     Some(watched)
 }
 
-fn finishing(round: u64, watched: &Watched) -> Vec<u8> {
+fn finish_command(round: u64, watched: &Watched) -> Vec<u8> {
     let set = encoded(Command::Set { key: b"k", value: b"v" });
     let commit = &encoded(Command::Commit { watched: &watched.bytes(), commands: Strings::new(&[&set]) });
     ScriptCommand::Finish { round, commit }.encoded().unwrap()
 }
 
 fn commits(store: &mut KvStore, round: u64, watched: &Watched) -> bool {
-    Outcome::parse(&apply(store, &finishing(round, watched))) == Ok(Outcome::Done)
+    Outcome::parse(&apply(store, &finish_command(round, watched))) == Ok(Outcome::Done)
 }
 
-fn loading(name: u8, source: &[u8]) -> Vec<u8> {
+fn load_command(name: u8, source: &[u8]) -> Vec<u8> {
     ScriptCommand::Load { sha: [name; 40], source }.encoded().unwrap()
 }
 
@@ -101,32 +101,34 @@ fn a_listing_conflicts_only_with_matching_keys_while_it_is_tracked() {
 #[test]
 fn the_oldest_scripts_are_evicted() {
     let store = &mut KvStore::default();
-    (0..200).for_each(|name| drop(apply(store, &loading(name, &vec![name; SOURCE_BYTES_MAX]))));
-    [73, 200].into_iter().for_each(|name| drop(apply(store, &loading(name, &vec![name; SOURCE_BYTES_MAX]))));
+    (0..200).for_each(|name| drop(apply(store, &load_command(name, &vec![name; SOURCE_BYTES_MAX]))));
+    [73, 200]
+        .into_iter()
+        .for_each(|name| drop(apply(store, &load_command(name, &vec![name; SOURCE_BYTES_MAX]))));
     assert_eq!([73, 74].map(|name| store.scripting.sources.get(&[name; 40]).is_some()), [true, false]);
     assert!((15 << 20..=16 << 20).contains(&store.memory_bytes()));
     assert_eq!([0, 199].map(|name| store.scripting.sources.get(&[name; 40]).is_some()), [false, true]);
-    assert_eq!(store.check(&loading(0, &vec![0; SOURCE_BYTES_MAX + 1]), Verb::Write), None);
+    assert_eq!(store.check(&load_command(0, &vec![0; SOURCE_BYTES_MAX + 1]), RequestKind::Write), None);
 }
 
 #[test]
 fn the_leader_treats_a_finish_like_its_commit() {
-    let (store, finish) = (KvStore::default().with_bytes_max(10), finishing(1, &Watched::default()));
-    let (mut changes, mut expected) = (Changes::default(), Changes::default());
-    store.changes(&finish, &mut changes);
+    let (store, finish) = (KvStore::default().with_bytes_max(10), finish_command(1, &Watched::default()));
+    let (mut invalidations, mut expected) = (Invalidations::default(), Invalidations::default());
+    store.changes(&finish, &mut invalidations);
     expected.key(b"k");
-    assert_eq!(changes, expected);
+    assert_eq!(invalidations, expected);
     assert!(store.grows(&finish) && !store.has_room_for(&finish, 0));
     assert!(store.is_recent(&finish) && store.required_protocol_version(&finish) == 3);
-    assert_eq!(store.check(&finish, Verb::Read), None);
+    assert_eq!(store.check(&finish, RequestKind::Read), None);
 }
 
 fn command() -> impl Strategy<Value = Vec<u8>> {
     let valid = (0..7, 1..4_u8, 0..1100_usize).prop_map(|(kind, n, length)| match kind {
-        0 => beginning(n.into(), Reserve::Always, &[b"k", &[n]]),
-        1 => beginning(n.into(), Reserve::IfContended, &[&listing_name(0, &[n, b'*'])]),
-        2 => finishing(n.into(), &Watched::default()),
-        3 => loading(n, &vec![n; length]),
+        0 => begin_command(n.into(), Reserve::Always, &[b"k", &[n]]),
+        1 => begin_command(n.into(), Reserve::IfContended, &[&listing_name(0, &[n, b'*'])]),
+        2 => finish_command(n.into(), &Watched::default()),
+        3 => load_command(n, &vec![n; length]),
         4 => ScriptCommand::Flush.encoded().unwrap(),
         5 => encoded(Command::Del { key: &[n] }),
         _ => encoded(Command::Set { key: &[n], value: &vec![n; length] }),

@@ -1,4 +1,4 @@
-//! The store in a snapshot: format 2, as replicas have stored it since version 0.1.0.
+//! Tests of the store's snapshots in format 2, which replicas have written since release 0.1.0.
 
 use super::Service;
 use crate::{Command, Expiry, SetOptions};
@@ -11,7 +11,7 @@ use electrode_replica::wire::batch::BatchEntry;
 use proptest::prelude::*;
 
 const SESSIONS: usize = 4;
-/// What the checksum is over.
+/// The offset at which the checksummed bytes start.
 const CHECKED_FROM: usize = 24;
 
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
     proptest::collection::vec(op, 0..60)
 }
 
-/// Client 0 stands for no-ops. Request numbers are op numbers: they grow.
+/// Client 0 stands for no-ops. Op numbers serve as increasing request numbers.
 fn apply(service: &mut Service, first: u64, ops: &[Op]) {
     for (op, Op { client, key, value, ttl_ms, time_ms }) in (first..).zip(ops) {
         let key = &[*key; 3][..usize::from(*key) % 4];
@@ -67,7 +67,7 @@ fn example() -> (Snapshot, Bytes) {
     (snapshot, bytes)
 }
 
-/// Puts the right checksum into bytes that were changed.
+/// Recomputes the checksum of a modified snapshot.
 fn seal(bytes: &mut [u8]) {
     let sum = Chain::seeded(0x736e_6170_7368_6f74).bytes(&bytes[CHECKED_FROM..]).value();
     bytes[CHECKED_FROM - 8..CHECKED_FROM].copy_from_slice(&sum.to_le_bytes());
@@ -78,7 +78,7 @@ fn error(bytes: &[u8]) -> SnapshotError {
 }
 
 #[test]
-fn every_cut_and_every_bent_byte_is_noticed() {
+fn truncation_and_corruption_are_detected() {
     let (_, bytes) = example();
     assert!(Service::restore(&bytes, SESSIONS).is_ok());
     for cut in 0..bytes.len() {
@@ -94,9 +94,9 @@ fn every_cut_and_every_bent_byte_is_noticed() {
         }
     }
     for at in 0..bytes.len() {
-        let mut bent = bytes.to_vec();
-        bent[at] ^= 0x10;
-        error(&bent);
+        let mut corrupted = bytes.to_vec();
+        corrupted[at] ^= 0x10;
+        error(&corrupted);
     }
     let mut longer = bytes.to_vec();
     longer.push(0);
@@ -106,34 +106,36 @@ fn every_cut_and_every_bent_byte_is_noticed() {
 }
 
 #[test]
-fn what_has_the_right_checksum_is_still_looked_at() {
+fn contents_are_validated_despite_valid_checksum() {
     let (_, bytes) = example();
-    let bent = |at: usize, value: u8| {
+    let corrupted = |at: usize, value: u8| {
         let mut bytes = bytes.to_vec();
         bytes[at] = value;
         seal(&mut bytes);
         error(&bytes)
     };
-    assert_eq!(bent(0, b'E'), SnapshotError::Magic);
-    assert_eq!(bent(8, 4), SnapshotError::Version(4));
-    assert_eq!(bent(12, 1), SnapshotError::Version(2), "this format has one layout of the pairs");
-    // Counts and lengths of many gigabytes, of which nothing is there.
-    assert!(matches!(bent(56 + 7, 0xff), SnapshotError::State(_)));
-    assert!(matches!(bent(72 + 3, 0xff), SnapshotError::State(_)));
-    assert!(matches!(bent(72 + 7, 0xff), SnapshotError::State(_)));
+    assert_eq!(corrupted(0, b'E'), SnapshotError::Magic);
+    assert_eq!(corrupted(8, 4), SnapshotError::Version(4));
+    assert_eq!(corrupted(12, 1), SnapshotError::Version(2), "this format has one layout of the pairs");
+    // Huge counts and lengths without the corresponding data.
+    assert!(matches!(corrupted(56 + 7, 0xff), SnapshotError::State(_)));
+    assert!(matches!(corrupted(72 + 3, 0xff), SnapshotError::State(_)));
+    assert!(matches!(corrupted(72 + 7, 0xff), SnapshotError::State(_)));
     let sessions = SnapshotError::Sessions { sessions: 2 | 0xff << 56, max: SESSIONS };
-    assert_eq!(bent(64 + 7, 0xff), sessions);
+    assert_eq!(corrupted(64 + 7, 0xff), sessions);
     // The first value, and the deadline before it.
-    assert!(matches!(bent(72 + 16 + 1, b'x'), SnapshotError::Inconsistent(_)));
-    assert!(matches!(bent(72 + 8, 1), SnapshotError::Inconsistent(_)));
+    assert!(matches!(corrupted(72 + 16 + 1, b'x'), SnapshotError::Inconsistent(_)));
+    assert!(matches!(corrupted(72 + 8, 1), SnapshotError::Inconsistent(_)));
 
     assert!(matches!(Service::restore(&bytes, 1), Err(SnapshotError::Sessions { sessions: 2, max: 1 })));
-    assert!(matches!(bent(48, !bytes[48]), SnapshotError::Inconsistent(_)), "the digest of the contents");
+    assert!(
+        matches!(corrupted(48, !bytes[48]), SnapshotError::Inconsistent(_)),
+        "the digest of the contents"
+    );
 }
 
-/// A snapshot between two parts of a command: whoever restores it goes on with the next part.
 #[test]
-fn a_command_in_parts_survives_a_snapshot() {
+fn fragmented_command_survives_snapshot() {
     let mut command = Vec::new();
     Command::Set { key: b"k", value: b"a value" }.encode(&mut command).unwrap();
     let (a, b) = command.split_at(9);
@@ -146,12 +148,12 @@ fn a_command_in_parts_survives_a_snapshot() {
         seal(&mut cut);
         assert!(matches!(error(&cut), SnapshotError::Truncated(_)));
     }
-    // No pairs and no sessions: it follows the header.
+    // With no pairs or sessions, the partial command directly follows the header.
     for (at, value) in [(72 + 16, 0), (72 + 16, 2), (72 + 18, 0), (72 + 18, 1)] {
-        let mut bent = bytes.to_vec();
-        bent[at] = value;
-        seal(&mut bent);
-        assert_eq!(error(&bent), SnapshotError::Inconsistent("invalid fragmented command"));
+        let mut corrupted = bytes.to_vec();
+        corrupted[at] = value;
+        seal(&mut corrupted);
+        assert_eq!(error(&corrupted), SnapshotError::Inconsistent("invalid fragmented command"));
     }
     let (mut restored, _) = Service::restore(&bytes, SESSIONS).unwrap();
     assert_eq!(restored.snapshot(OpNumber(1)).encode(), bytes);
@@ -162,19 +164,18 @@ fn a_command_in_parts_survives_a_snapshot() {
     assert_eq!(restored.digest(), original.digest());
     let after = original.snapshot(OpNumber(2));
     assert_eq!(restored.snapshot(OpNumber(2)), after);
-    assert_eq!(after.encode()[after.encode().len() - 24..], [0; 24], "no command waits");
+    assert_eq!(after.encode()[after.encode().len() - 24..], [0; 24], "no partial command remains");
 }
 
 proptest! {
-    /// A restored service is the one that was copied: same digest, same bytes, same answers, and whatever
-    /// is applied to both of them later leaves them equal, evictions included.
+    /// The digest, encoding and cached results are equal, and stay so through later ops and session evictions.
     #[test]
-    fn a_restored_service_goes_on_as_the_one_that_was_copied(before in ops(), after in ops()) {
+    fn restored_service_matches_original(before in ops(), after in ops()) {
         let mut original = service(&before);
         let at = OpNumber(before.len() as u64);
         let snapshot = original.snapshot(at);
         let bytes = snapshot.encode();
-        // What is applied meanwhile does not show in the copy.
+        // Later ops do not affect the snapshot.
         apply(&mut original, at.0 + 1, &after);
         prop_assert_eq!(&snapshot.encode(), &bytes);
 
@@ -201,7 +202,7 @@ proptest! {
         let mut sealed = vec![0; 72];
         sealed[..8].copy_from_slice(b"elecsnap");
         sealed[8] = 2;
-        // A plausible header: without it almost nothing gets further.
+        // Random bytes would rarely get past the header.
         sealed[56] = bytes.len() as u8 / 40;
         sealed[64] = bytes.len() as u8 / 70;
         sealed.extend_from_slice(&bytes);
@@ -214,14 +215,14 @@ proptest! {
 }
 
 #[test]
-fn a_snapshot_says_little_when_printed() {
+fn debug_output_is_short() {
     let (snapshot, _) = example();
     let text = format!("{snapshot:?}");
     assert!(text.starts_with("Snapshot { op: OpNumber(3), clock_ms: 9, ") && text.len() < 200, "{text}");
 }
 
 #[test]
-fn no_op_belongs_to_no_session() {
+fn noop_creates_no_session() {
     let mut service = Service::new(1);
     assert_eq!(service.apply(OpNumber(1), 5, BatchEntry::NO_OP), None);
     assert_eq!((service.client_sessions(), service.clock_ms()), (0, 5));

@@ -1,4 +1,4 @@
-//! Transactions that rely on keys, and what they know after a snapshot.
+//! Tests of watches and conditional transactions.
 
 use super::Service;
 use super::model::{KEYS, Model, Step, perform, step};
@@ -9,20 +9,20 @@ use proptest::prelude::*;
 
 fn watch(store: &mut KvStore, keys: &[&[u8]]) -> Watched {
     let result = run(store, Command::Watch { keys: Strings::new(keys) });
-    let Ok(Outcome::Integer(turn)) = Outcome::parse(&result) else { panic!("{result:?}") };
+    let Ok(Outcome::Integer(seq)) = Outcome::parse(&result) else { panic!("{result:?}") };
     let mut watched = Watched::default();
-    watched.add(keys, turn as u64);
+    watched.add(keys, seq as u64);
     watched
 }
 
-/// SET of a key, if those that are watched did not change.
+/// Encodes a SET that is conditional on `watched`.
 fn set_if_unchanged(watched: &Watched) -> Vec<u8> {
     let set = encoded(Command::Set { key: b"done", value: b"" });
     encoded(Command::IfUnchanged { watched: &watched.bytes(), commands: Strings::new(&[&set]) })
 }
 
 #[test]
-fn what_relies_on_a_key_that_changed_does_nothing() {
+fn changed_key_aborts_transaction() {
     let mut store = KvStore::default();
     let watched = watch(&mut store, &[b"k"]);
     let command = set_if_unchanged(&watched);
@@ -40,20 +40,19 @@ fn what_relies_on_a_key_that_changed_does_nothing() {
     assert!(store.get(b"done").is_some());
 }
 
-/// A key that is not watched takes no memory for it, and a store of which none was ever watched has the snapshots of the first release.
-/// A read may be answered without an op, and so without the time.
+/// A read needs no op and so does not advance the clock. It must not miss the expiry of a watched key.
 #[test]
-fn a_transaction_waits_for_the_time_at_which_something_expires() {
+fn watched_read_is_valid_until_next_expiry() {
     let mut store = KvStore::at(10);
     store.set(b"k", b"v", Some(20));
     let watched = watch(&mut store, &[b"k"]).bytes();
     let get = encoded(Command::Get { key: b"other" });
     let exec = encoded(Command::IfUnchanged { watched: &watched, commands: Strings::new(&[&get]) });
-    assert_eq!((store.end_of(&exec), store.end_of(&get)), (Some(20), None));
+    assert_eq!((store.result_deadline(&exec), store.result_deadline(&get)), (Some(20), None));
 }
 
 #[test]
-fn a_restored_service_knows_what_is_watched() {
+fn watches_survive_snapshot() {
     let mut service = Service::new(4);
     let mut op = 0;
     let mut apply = |service: &mut Service, command: &[u8]| {
@@ -65,9 +64,9 @@ fn a_restored_service_knows_what_is_watched() {
 
     let mut watched = [Watched::default(), Watched::default()];
     for (key, watched) in [&b"k"[..], b"other"].into_iter().zip(&mut watched) {
-        let turn = apply(&mut service, &encoded(Command::Watch { keys: Strings::new(&[key]) }));
-        let Ok(Outcome::Integer(turn)) = Outcome::parse(&turn) else { panic!("{turn:?}") };
-        watched.add(&[key], turn as u64);
+        let seq = apply(&mut service, &encoded(Command::Watch { keys: Strings::new(&[key]) }));
+        let Ok(Outcome::Integer(seq)) = Outcome::parse(&seq) else { panic!("{seq:?}") };
+        watched.add(&[key], seq as u64);
     }
     apply(&mut service, &encoded(Command::Set { key: b"k", value: b"v" }));
     let bytes = service.snapshot(OpNumber(4)).encode();
@@ -87,7 +86,7 @@ fn a_restored_service_knows_what_is_watched() {
     assert_eq!(service.digest(), restored.digest());
 }
 
-fn names(step: &Step, key: u8) -> bool {
+fn writes_key(step: &Step, key: u8) -> bool {
     match step {
         Step::Set(k, ..)
         | Step::IncrBy(k, _)
@@ -103,9 +102,9 @@ fn names(step: &Step, key: u8) -> bool {
 }
 
 proptest! {
-    /// Whatever could be seen to change since has changed, and what only others wrote has not.
+    /// Every visible change is reported, and writes to other keys are not.
     #[test]
-    fn a_change_that_can_be_seen_is_one(
+    fn watch_detects_visible_changes(
         before in proptest::collection::vec(step(), 0..20),
         after in proptest::collection::vec((step(), 0i64..30), 0..20),
     ) {
@@ -117,36 +116,36 @@ proptest! {
         }
         let watched: Vec<Watched> = (0..KEYS).map(|key| watch(&mut store, &[&[key]])).collect();
         let first = model.pairs.clone();
-        let (mut seen, mut named) = ([false; KEYS as usize], [false; KEYS as usize]);
+        let (mut seen, mut written) = ([false; KEYS as usize], [false; KEYS as usize]);
         for (step, ms) in &after {
             now += ms;
             store.advance(now as u64);
             model.advance(now);
-            let mut look = |model: &Model| for key in 0..KEYS {
+            let mut observe = |model: &Model| for key in 0..KEYS {
                 seen[usize::from(key)] |= model.pairs.get(&key) != first.get(&key);
             };
-            look(&model);
+            observe(&model);
             prop_assert_eq!(perform(&mut store, step), model.perform(step));
-            look(&model);
-            (0..KEYS).for_each(|key| named[usize::from(key)] |= names(step, key));
+            observe(&model);
+            (0..KEYS).for_each(|key| written[usize::from(key)] |= writes_key(step, key));
         }
-        for ((watched, seen), named) in watched.iter().zip(seen).zip(named) {
+        for ((watched, seen), written) in watched.iter().zip(seen).zip(written) {
             let mut result = Vec::new();
             let command = Command::IfUnchanged { watched: &watched.bytes(), commands: Strings::new(&[]) };
             store.read(&encoded(command), &mut result);
             let has_changed = Outcome::parse(&result) == Ok(Outcome::Absent);
             prop_assert!(has_changed || !seen);
-            prop_assert!(!has_changed || seen || named);
+            prop_assert!(!has_changed || seen || written);
         }
     }
 }
 
 #[test]
-fn a_database_changes_when_a_key_comes_or_goes() {
+fn keyspace_watch_detects_added_and_removed_keys() {
     let changes = |change: fn(&mut KvStore)| {
         let mut store = KvStore::at(10);
         store.set(b"k", b"", Some(20));
-        let watched = watch(&mut store, &[&databases::name_of(0)]);
+        let watched = watch(&mut store, &[&databases::keyspace_watch_name(0)]);
         change(&mut store);
         store.watches.have_changed(&watched.bytes())
     };

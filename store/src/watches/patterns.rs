@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use electrode_replica::RestoreError;
 
-use crate::databases::{DATABASES, name_of};
+use crate::databases::{DATABASES, keyspace_watch_name};
 use crate::image_fields::{NUMBER_BYTES, read_length, read_number, read_string, write_number, write_string};
 use crate::key::hash;
 use crate::pattern::Pattern;
@@ -21,9 +21,11 @@ const LIFETIME_MS: u64 = 60_000;
 /// A key that takes more comparisons counts as a match.
 const COMPARISONS_MAX: usize = 1024;
 
-/// The name that changes when a matching key is added or removed. For an empty or very long pattern, that is any key of the database.
+/// Returns the pseudo-key to watch for added or removed keys that match `pattern`. An empty or very long
+/// pattern matches every key of the database.
 pub fn listing_name(database: u8, pattern: &[u8]) -> Vec<u8> {
-    [&name_of(database)[..], if pattern.len() <= PATTERN_BYTES_MAX { pattern } else { &[] }].concat()
+    [&keyspace_watch_name(database)[..], if pattern.len() <= PATTERN_BYTES_MAX { pattern } else { &[] }]
+        .concat()
 }
 
 #[derive(Debug)]
@@ -39,13 +41,13 @@ impl Tracked {
     fn new(name: &[u8], until_ms: u64) -> Option<Arc<Self>> {
         let (prefix, pattern) = name.split_first_chunk::<PREFIX_BYTES>()?;
         let database = prefix[PREFIX_BYTES - 1] % DATABASES as u8;
-        (*prefix == name_of(database) && (1..=PATTERN_BYTES_MAX).contains(&pattern.len())).then(|| {
-            Arc::new(Self { name: name.to_vec(), until_ms, database, pattern: Pattern::new(pattern) })
-        })
+        (*prefix == keyspace_watch_name(database) && (1..=PATTERN_BYTES_MAX).contains(&pattern.len())).then(
+            || Arc::new(Self { name: name.to_vec(), until_ms, database, pattern: Pattern::new(pattern) }),
+        )
     }
 }
 
-/// In order of expiry. The methods return the hashes of the names that change.
+/// The tracked patterns, in order of expiry. The methods return the hashes of the pseudo-keys to mark as changed.
 #[derive(Clone, Debug, Default)]
 pub struct Patterns(VecDeque<Arc<Tracked>>);
 

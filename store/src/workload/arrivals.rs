@@ -1,18 +1,16 @@
 //! Open loop: requests arrive at a fixed rate, whether or not earlier ones have been answered.
 //!
-//! A closed loop asks less of a system that is slow, and so hides how slow it is (coordinated omission). Here every
-//! request has a time at which it arrives, and its latency counts from there: also while it waits for a session, and
-//! also if this thread was late.
+//! A closed loop sends fewer requests to a slow system and so hides its latency (coordinated omission). Here,
+//! latency counts from a request's scheduled arrival, even if it waits for a session or this thread is late.
 
 use std::io;
 use std::time::{Duration, Instant};
 
-/// Has the calling thread woken when it asked to be: by default the kernel may be 50 us late, which would count as
-/// latency of what arrived meanwhile.
+/// Minimises the calling thread's timer slack. The default of 50 us would count as request latency.
 #[cfg(target_os = "linux")]
-pub fn be_punctual() -> io::Result<()> {
+pub fn minimize_timer_slack() -> io::Result<()> {
     const SLACK_NS: libc::c_ulong = 1;
-    // SAFETY: takes numbers only.
+    // SAFETY: the call takes no pointers.
     match unsafe { libc::prctl(libc::PR_SET_TIMERSLACK, SLACK_NS) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
@@ -21,39 +19,39 @@ pub fn be_punctual() -> io::Result<()> {
 
 /// Only Linux has a timer slack per thread.
 #[cfg(not(target_os = "linux"))]
-pub fn be_punctual() -> io::Result<()> {
+pub fn minimize_timer_slack() -> io::Result<()> {
     Ok(())
 }
 
-/// The requests' arrival, and who may take them.
+/// The arrival schedule and the idle sessions.
 pub struct Arrivals {
     start: Instant,
     interval_ns: f64,
-    together: u64,
+    burst: u64,
     /// Requests that have arrived.
     count: u64,
-    /// Of those, the ones that a session took; the others wait.
-    taken: u64,
+    /// Requests that have been assigned to a session.
+    assigned: u64,
     /// Sessions that wait for a request.
     idle: Vec<usize>,
 }
 
 impl Arrivals {
-    /// `rate` requests a second from `start` on, for `sessions` of which all are idle.
+    /// Schedules `rate` requests per second from `start`. All sessions are idle at first.
     pub fn new(start: Instant, rate: f64, sessions: usize) -> Self {
         Self {
             start,
             interval_ns: 1e9 / rate,
-            together: 1,
+            burst: 1,
             count: 0,
-            taken: 0,
+            assigned: 0,
             idle: (0..sessions).rev().collect(),
         }
     }
 
-    /// The same, of which so many arrive at a time.
-    pub fn together(self, requests: usize) -> Self {
-        Self { together: requests.max(1) as u64, ..self }
+    /// Makes requests arrive in bursts, at the same average rate.
+    pub fn with_burst(self, requests: usize) -> Self {
+        Self { burst: requests.max(1) as u64, ..self }
     }
 
     /// When the next request arrives.
@@ -62,33 +60,32 @@ impl Arrivals {
     }
 
     fn at(&self, number: u64) -> Instant {
-        let first = number - number % self.together;
+        let first = number - number % self.burst;
         self.start + Duration::from_nanos((first as f64 * self.interval_ns) as u64)
     }
 
-    /// Time passed: what was to arrive has.
+    /// Counts the requests that have arrived by `now`.
     pub fn advance(&mut self, now: Instant) {
         while self.next_at() <= now {
             self.count += 1;
         }
     }
 
-    /// A session and the request that it takes, with its time of arrival.
+    /// Assigns the oldest waiting request to an idle session. Returns the session and the arrival time.
     pub fn assign(&mut self) -> Option<(usize, Instant)> {
-        let arrived = (self.taken < self.count).then(|| self.at(self.taken))?;
+        let arrived = (self.assigned < self.count).then(|| self.at(self.assigned))?;
         let session = self.idle.pop()?;
-        self.taken += 1;
+        self.assigned += 1;
         Some((session, arrived))
     }
 
-    /// A session has its answer.
-    pub fn is_idle(&mut self, session: usize) {
+    pub fn mark_idle(&mut self, session: usize) {
         self.idle.push(session);
     }
 
-    /// Arrival of those that have no session yet.
+    /// Returns the arrival times of the requests that wait for a session.
     pub fn waiting(&self) -> impl Iterator<Item = Instant> {
-        (self.taken..self.count).map(|number| self.at(number))
+        (self.assigned..self.count).map(|number| self.at(number))
     }
 }
 
@@ -97,18 +94,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_punctual_thread_has_no_slack() {
-        // SAFETY: takes numbers only.
+    fn timer_slack_is_minimized() {
+        // SAFETY: the call takes no pointers.
         let slack_ns = || unsafe { libc::prctl(libc::PR_GET_TIMERSLACK) };
         assert!(slack_ns() > 1);
-        be_punctual().unwrap();
+        minimize_timer_slack().unwrap();
         assert_eq!(slack_ns(), 1);
     }
 
     #[test]
-    fn those_that_arrive_together_keep_the_rate() {
+    fn bursts_keep_average_rate() {
         let start = Instant::now();
-        let mut arrivals = Arrivals::new(start, 10_000.0, 0).together(3);
+        let mut arrivals = Arrivals::new(start, 10_000.0, 0).with_burst(3);
         arrivals.advance(start + Duration::from_micros(599));
         let times: Vec<_> = arrivals.waiting().map(|at| (at - start).as_micros()).collect();
         assert_eq!(times, [0, 0, 0, 300, 300, 300]);
@@ -123,12 +120,12 @@ mod tests {
         assert_eq!(arrivals.assign(), Some((0, start)));
         assert_eq!(arrivals.assign(), None, "nothing has arrived");
         assert_eq!(arrivals.next_at(), at(100));
-        // The thread was late: four have arrived, each at its time.
+        // The thread is late, but the four requests keep their scheduled times.
         arrivals.advance(at(450));
         assert_eq!(arrivals.assign(), Some((1, at(100))));
         assert_eq!(arrivals.assign(), None, "no session is idle");
         assert_eq!(arrivals.waiting().collect::<Vec<_>>(), [at(200), at(300), at(400)]);
-        arrivals.is_idle(0);
+        arrivals.mark_idle(0);
         assert_eq!(arrivals.assign(), Some((0, at(200))));
         assert_eq!(arrivals.next_at(), at(500));
     }

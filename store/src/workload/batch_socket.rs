@@ -1,4 +1,4 @@
-//! A connected UDP socket that takes and sends many datagrams with one system call.
+//! A connected UDP socket that sends and receives many datagrams per system call.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -8,51 +8,50 @@ use std::time::Duration;
 
 use electrode::sys::PORTABLE;
 use electrode::sys::socket::{Buffer, MSG_WAITFORONE, mmsghdr, recvmmsg, sendmmsg};
-use electrode::udp_offload::{Control, cut_into, make_room, segment_of, take_joined};
+use electrode::udp_offload::{Control, attach_buffer, segment_size, set_gro, set_segment_size};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::Look;
-use electrode_replica::client::is_passing;
+use super::BusyPoll;
+use electrode_replica::client::is_transient;
 
-/// Datagrams of one system call at most, and of one piece that the stack cuts apart.
+/// The most datagrams per system call and per GSO batch.
 const BATCH_MAX: usize = 64;
-/// Bytes of such a piece at most.
-const JOINED_BYTES_MAX: usize = 60_000;
-/// Room for one datagram: more than an MTU of 1500 carries. A longer one is cut, and no longer parses.
+const GSO_BYTES_MAX: usize = 60_000;
+/// The receive slot without GRO. It exceeds an MTU of 1500; longer datagrams are truncated and fail to parse.
 const DATAGRAM_BYTES: usize = 1536;
-/// Room for what the stack hands over as one, where it does.
-const RECEIVED_BYTES: usize = 1 << 16;
+/// The receive slot with GRO.
+const GRO_BYTES: usize = 1 << 16;
 
 /// The socket and its buffers.
 pub struct BatchSocket {
     socket: UdpSocket,
-    /// Rooms for what is received, of `room` bytes each.
+    /// The receive slots, of `slot_bytes` each.
     buffer: Vec<u8>,
-    room: usize,
+    slot_bytes: usize,
     /// The datagrams last received, as ranges of the buffer.
     datagrams: Vec<Range<usize>>,
     headers: Vec<mmsghdr>,
     vectors: Vec<libc::iovec>,
     controls: Vec<Control>,
-    /// Whether neighbours of one length leave as one: until the kernel refuses it.
-    joining: bool,
+    /// Cleared if the kernel rejects a GSO batch.
+    use_gso: bool,
 }
 
 impl BatchSocket {
-    /// For up to `batch` datagrams at once. The socket is connected, blocking, with a read timeout.
+    /// Receives up to `batch` datagrams per call. `socket` must be connected and blocking, with a read timeout.
     pub fn new(socket: UdpSocket, batch: usize) -> Self {
         let batch = batch.clamp(1, BATCH_MAX);
-        // What left as one is received as one (UDP_GRO, Linux 5.0).
-        let room = if take_joined(socket.as_raw_fd(), true) { RECEIVED_BYTES } else { DATAGRAM_BYTES };
+        // UDP_GRO needs Linux 5.0.
+        let slot_bytes = if set_gro(socket.as_raw_fd(), true) { GRO_BYTES } else { DATAGRAM_BYTES };
         Self {
             socket,
-            buffer: vec![0; room * batch],
-            room,
+            buffer: vec![0; slot_bytes * batch],
+            slot_bytes,
             datagrams: Vec::with_capacity(batch),
             headers: Vec::with_capacity(BATCH_MAX),
             vectors: Vec::with_capacity(BATCH_MAX),
             controls: vec![Control::default(); BATCH_MAX],
-            joining: !PORTABLE,
+            use_gso: !PORTABLE,
         }
     }
 
@@ -62,13 +61,13 @@ impl BatchSocket {
         Self::new(socket, BATCH_MAX)
     }
 
-    /// From now on each datagram leaves by itself.
+    /// Disables GSO.
     #[must_use]
-    pub fn apart(self) -> Self {
-        Self { joining: false, ..self }
+    pub fn without_gso(self) -> Self {
+        Self { use_gso: false, ..self }
     }
 
-    /// Talks to another peer from now on.
+    /// Connects the socket to another peer.
     pub fn connect(&self, peer: SocketAddr) -> io::Result<()> {
         self.socket.connect(peer)
     }
@@ -78,17 +77,16 @@ impl BatchSocket {
         is_readable_within(&self.socket, time)
     }
 
-    /// Waits for at least one datagram and takes those that are there; 0 if none came within the read
-    /// timeout or the peer's port is closed.
+    /// Waits for datagrams and returns their number. Returns 0 after the read timeout, or if the peer's port is closed.
     pub fn receive(&mut self) -> io::Result<usize> {
         self.receive_with(MSG_WAITFORONE)
     }
 
-    /// The same, but it [looks](Look) for a while before it sleeps.
-    pub fn look_and_receive(&mut self) -> io::Result<usize> {
-        let mut look = None;
+    /// Like [`Self::receive`], but [busy-polls](BusyPoll) before it sleeps.
+    pub fn receive_busy_polling(&mut self) -> io::Result<usize> {
+        let mut busy_poll = None;
         while self.receive_with(libc::MSG_DONTWAIT)? == 0 {
-            if !look.get_or_insert_with(Look::begin).goes_on() {
+            if !busy_poll.get_or_insert_with(BusyPoll::begin).should_continue() {
                 return self.receive();
             }
         }
@@ -99,13 +97,13 @@ impl BatchSocket {
         self.vectors.clear();
         self.vectors.extend(
             self.buffer
-                .chunks_mut(self.room)
-                .map(|room| libc::iovec { iov_base: room.as_mut_ptr().cast(), iov_len: room.len() }),
+                .chunks_mut(self.slot_bytes)
+                .map(|slot| libc::iovec { iov_base: slot.as_mut_ptr().cast(), iov_len: slot.len() }),
         );
         self.headers.clear();
         self.headers.extend(self.vectors.chunks_mut(1).map(header_of));
         for (header, control) in self.headers.iter_mut().zip(&mut self.controls) {
-            make_room(&mut header.msg_hdr, control);
+            attach_buffer(&mut header.msg_hdr, control);
         }
         self.datagrams.clear();
         // SAFETY: every header points to one iovec and one control buffer, and the iovec to a part of the buffer of its
@@ -121,12 +119,12 @@ impl BatchSocket {
         };
         if received < 0 {
             let error = io::Error::last_os_error();
-            return if is_passing(&error) { Ok(0) } else { Err(error) };
+            return if is_transient(&error) { Ok(0) } else { Err(error) };
         }
         for (i, header) in self.headers[..received as usize].iter().enumerate() {
-            let (from, to) = (i * self.room, i * self.room + header.msg_len as usize);
+            let (from, to) = (i * self.slot_bytes, i * self.slot_bytes + header.msg_len as usize);
             // SAFETY: the header was just received, and its control buffer is in `self`.
-            let segment = unsafe { segment_of(&header.msg_hdr) }.unwrap_or(self.room).max(1);
+            let segment = unsafe { segment_size(&header.msg_hdr) }.unwrap_or(self.slot_bytes).max(1);
             self.datagrams
                 .extend((from..to.max(from + 1)).step_by(segment).map(|at| at..to.min(at + segment)));
         }
@@ -142,8 +140,8 @@ impl BatchSocket {
         &mut self.buffer[self.datagrams[i].clone()]
     }
 
-    /// Sends all packets, neighbours of one length as one that the stack cuts apart (UDP_SEGMENT). What the kernel
-    /// does not take is lost like any datagram: the sender's timer heals it.
+    /// Sends all packets, with GSO for consecutive ones of equal length. Packets that the kernel drops are
+    /// left to the caller's retries.
     pub fn send<'p>(&mut self, packets: impl Iterator<Item = &'p [u8]>) -> io::Result<()> {
         let mut packets = packets.peekable();
         while packets.peek().is_some() {
@@ -160,24 +158,24 @@ impl BatchSocket {
         Ok(())
     }
 
-    /// The same, each by itself.
-    pub fn send_apart<'p>(&mut self, packets: impl Iterator<Item = &'p [u8]>) -> io::Result<()> {
-        let joining = std::mem::take(&mut self.joining);
+    /// Like [`Self::send`], without GSO.
+    pub fn send_without_gso<'p>(&mut self, packets: impl Iterator<Item = &'p [u8]>) -> io::Result<()> {
+        let use_gso = std::mem::take(&mut self.use_gso);
         let sent = self.send(packets);
-        self.joining = joining;
+        self.use_gso = use_gso;
         sent
     }
 
-    /// Sends what the vectors from number `from` on point to. Returns how many are done with.
+    /// Sends the iovecs from index `from` on, and returns how many were sent or dropped.
     fn send_from(&mut self, from: usize) -> io::Result<usize> {
         self.headers.clear();
         let mut at = from;
         while at < self.vectors.len() {
-            let n = if self.joining { joined(&self.vectors[at..]) } else { 1 };
+            let n = if self.use_gso { gso_batch_len(&self.vectors[at..]) } else { 1 };
             let segment = self.vectors[at].iov_len as u16;
             let mut header = header_of(&mut self.vectors[at..at + n]);
             if n > 1 {
-                cut_into(&mut header.msg_hdr, &mut self.controls[self.headers.len()], segment);
+                set_segment_size(&mut header.msg_hdr, &mut self.controls[self.headers.len()], segment);
             }
             self.headers.push(header);
             at += n;
@@ -198,21 +196,21 @@ impl BatchSocket {
         }
         let error = io::Error::last_os_error();
         let first = packets(&self.headers[0]);
-        if first > 1 && !is_passing(&error) {
-            self.joining = false;
+        if first > 1 && !is_transient(&error) {
+            self.use_gso = false;
             return Ok(0);
         }
-        if is_passing(&error) { Ok(first) } else { Err(error) }
+        if is_transient(&error) { Ok(first) } else { Err(error) }
     }
 }
 
-/// How many of these leave as one: those of the length of the first, and one that is shorter.
-fn joined(vectors: &[libc::iovec]) -> usize {
+/// Returns how many packets form one GSO batch: those as long as the first, and optionally one shorter one.
+fn gso_batch_len(vectors: &[libc::iovec]) -> usize {
     let segment = vectors[0].iov_len;
     let (mut n, mut bytes) = (1, segment);
     while segment > 0 && n < vectors.len() && (1..=segment).contains(&vectors[n].iov_len) {
         bytes += vectors[n].iov_len;
-        if bytes > JOINED_BYTES_MAX {
+        if bytes > GSO_BYTES_MAX {
             break;
         }
         n += 1;
@@ -223,7 +221,7 @@ fn joined(vectors: &[libc::iovec]) -> usize {
     n
 }
 
-/// One datagram of all these.
+/// Builds a message header for `vectors`.
 fn header_of(vectors: &mut [libc::iovec]) -> mmsghdr {
     // SAFETY: all zero is a valid mmsghdr: null pointers with zero lengths.
     let mut header: mmsghdr = unsafe { std::mem::zeroed() };
@@ -232,11 +230,11 @@ fn header_of(vectors: &mut [libc::iovec]) -> mmsghdr {
     header
 }
 
-/// Whether a datagram, or an error of an earlier send, is there within `time`.
+/// Waits up to `time` for a datagram or a pending socket error.
 pub fn is_readable_within(socket: &UdpSocket, time: Duration) -> io::Result<bool> {
     let time = Timespec::try_from(time).ok();
     match poll(&mut [PollFd::new(socket, PollFlags::IN)], time.as_ref()).map_err(io::Error::from) {
-        Err(error) if is_passing(&error) => Ok(false),
+        Err(error) if is_transient(&error) => Ok(false),
         ready => Ok(ready? > 0),
     }
 }
@@ -276,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn what_left_as_one_is_taken_apart() {
+    fn gso_batches_are_split_on_receipt() {
         let (mut socket, peer) = pair(2);
         let mut peer = BatchSocket::new(peer, 2);
         let lengths = [70, 70, 70, 20, 20, 70, 0, 5, 1400, 1400];
@@ -289,12 +287,12 @@ mod tests {
             calls += 1;
         }
         assert_eq!(returned, packets);
-        // Rows of 4, 1, 1, 1, 1 and 2, two of which a call takes: it was joined indeed.
+        // The batches have 4, 1, 1, 1, 1 and 2 datagrams, and each call receives two batches.
         assert!(PORTABLE || calls <= 3, "{calls}");
     }
 
     #[test]
-    fn silence_and_a_closed_port_are_no_errors() {
+    fn timeout_and_closed_port_are_not_errors() {
         let (mut socket, peer) = pair(4);
         assert_eq!(socket.receive().unwrap(), 0);
         drop(peer);

@@ -1,4 +1,4 @@
-//! The phases of a run, and how its owner moves it through them.
+//! Controls a workload that runs on another thread.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use super::Load;
 use super::model::Model;
 
-/// What a run is doing; the owner moves it forward.
+/// The phase of a run. Phases only advance.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd)]
 #[repr(u8)]
 pub enum Phase {
@@ -14,31 +14,31 @@ pub enum Phase {
     WarmUp = 0,
     /// Requests are recorded.
     Measure = 1,
-    /// No new requests; what is under way ends, then every key is read once more.
+    /// Requests in flight complete, and every key is then verified.
     Drain = 2,
-    /// Stop at once, whatever is under way.
+    /// The run stops at once.
     Abort = 3,
 }
 
-/// The owner's side of a run that goes on in another thread.
+/// A handle for setting a run's phase and reading its progress.
 #[derive(Debug, Default)]
 pub struct Control {
     phase: AtomicU8,
     answered: AtomicU64,
     written_bytes: AtomicU64,
-    /// How the names of all keys begin, for a group that has other ones, too.
+    /// The prefix of all keys, for a group that also holds other data.
     prefix: Option<&'static str>,
-    /// The sessions that had such keys.
+    /// The IDs of the sessions that have used the prefix.
     sessions: Mutex<Vec<u64>>,
 }
 
 impl Control {
-    /// Of a run whose keys can be told from all others, and [removed](Self::keys) in the end.
+    /// Creates a handle for a run whose keys have `prefix`, so that they can be [listed](Self::keys) and removed afterwards.
     pub fn with_prefix(prefix: &'static str) -> Self {
         Self { prefix: Some(prefix), ..Self::default() }
     }
 
-    /// What a session asks.
+    /// Creates the model of session `id`.
     pub(super) fn model(&self, id: u64, load: &Load) -> Model {
         let model = Model::new(id, load.payload_bytes)
             .with_reads(load.reads)
@@ -66,7 +66,7 @@ impl Control {
         self.answered.load(Ordering::Relaxed)
     }
 
-    /// Tells the owner how many requests were answered so far.
+    /// Publishes the number of requests answered so far.
     pub fn count(&self, answered: u64) {
         self.answered.store(answered, Ordering::Relaxed);
     }
@@ -81,7 +81,7 @@ impl Control {
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// Where the run is to be.
+    /// Returns the requested phase.
     pub fn phase(&self) -> Phase {
         match self.phase.load(Ordering::Relaxed) {
             0 => Phase::WarmUp,
@@ -97,16 +97,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_was_told_to_stop_at_once_does_not_drain() {
+    fn phase_never_goes_back() {
         let control = Control::default();
-        for (phase, then) in [
+        for (phase, expected) in [
             (Phase::Measure, Phase::Measure),
             (Phase::WarmUp, Phase::Measure),
             (Phase::Abort, Phase::Abort),
             (Phase::Drain, Phase::Abort),
         ] {
             control.enter(phase);
-            assert_eq!(control.phase(), then);
+            assert_eq!(control.phase(), expected);
         }
     }
 }

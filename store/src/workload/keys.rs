@@ -1,13 +1,13 @@
-//! How many keys a load has, and which of them comes next.
+//! The key distribution of a workload.
 
 use serde::{Deserialize, Serialize};
 
-/// The keys of a load. Each session has its share of them.
+/// The keys of a workload, which are partitioned among its sessions.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Keys {
-    /// Of all sessions together.
+    /// The total number of keys.
     pub count: u32,
-    /// How often each is asked for.
+    /// The access distribution.
     pub skew: Skew,
 }
 
@@ -24,12 +24,12 @@ pub enum Skew {
 }
 
 impl Keys {
-    /// Those of one of so many sessions: one at least.
+    /// Returns one session's share, which is at least one key.
     pub fn share(self, sessions: usize) -> Self {
         Self { count: self.count.div_ceil(sessions as u32).max(1), ..self }
     }
 
-    /// The index of one, by chance.
+    /// Draws a random key index.
     pub(super) fn draw(self, rng: &mut fastrand::Rng) -> usize {
         let index = match self.skew {
             Skew::Uniform => rng.u32(..self.count),
@@ -49,7 +49,7 @@ impl std::fmt::Display for Keys {
 mod tests {
     use super::*;
 
-    /// Of a hundred draws so many are of the first ten, the first hundred and all of a thousand keys.
+    /// Returns the percentage of draws that hit the first 10, 100 and 1,000 keys.
     fn shares(skew: Skew) -> [usize; 3] {
         let mut rng = fastrand::Rng::with_seed(1);
         let drawn: Vec<usize> = (0..200_000).map(|_| Keys { count: 1000, skew }.draw(&mut rng)).collect();
@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_drawn_as_their_skew_says() {
+    fn draws_follow_distribution() {
         assert_eq!(shares(Skew::Uniform), [1, 10, 100]);
         assert_eq!(shares(Skew::Zipf), [35, 67, 100]);
     }

@@ -1,30 +1,31 @@
-//! The generator's way to the leader: requests leave joined, reads in rows where its kernel takes them.
+//! The load generator's connection to the leader. It uses GSO, and read batches if the leader's kernel read cache serves them.
 
 use std::io;
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
 use electrode::abi::HEADER_BYTES;
-use electrode_replica::client::rows::Rows;
-use electrode_replica::wire::message::{Packet, TAG_ROW_REPLY};
+use electrode_replica::client::read_batch::ReadBatcher;
+use electrode_replica::wire::message::{Packet, TAG_READ_BATCH_REPLY};
 
 use super::Load;
 use super::batch_socket::BatchSocket;
 use crate::session::Group;
 
-/// A kernel answers nothing that comes joined: so often a request leaves alone, or rows do, to find out whether it would.
-const TRY_EVERY: Duration = Duration::from_millis(10);
-/// Joined requests are cheaper than rows that the process answers: after so many of those in a row there are none until the next try.
-const VAIN_MAX: usize = 16;
+/// The read cache ignores GSO batches, so a single request or a read batch probes it at this interval.
+const PROBE_INTERVAL: Duration = Duration::from_millis(10);
+/// GSO is cheaper than read batches that miss the cache. After this many consecutive misses, read batching
+/// pauses until the next probe.
+const MISSES_MAX: usize = 16;
 
 pub(super) struct Link {
     pub socket: BatchSocket,
-    /// Only where the reads of several sessions are what is measured.
-    rows: Option<Rows>,
-    try_at: Instant,
-    /// Rows that may still leave without an answer of the kernel.
+    /// Used only for read workloads with several sessions.
+    read_batches: Option<ReadBatcher>,
+    probe_at: Instant,
+    /// How many more read batches may be sent without a cache hit.
     credit: usize,
-    /// Datagrams of rows back to back, and where each ends.
+    /// The concatenated datagrams of read batches, and the end offset of each.
     datagrams: Vec<u8>,
     ends: Vec<usize>,
 }
@@ -32,7 +33,7 @@ pub(super) struct Link {
 impl Link {
     pub fn new(socket: UdpSocket, group: &Group, member: usize, load: &Load) -> io::Result<Self> {
         socket.connect(group.members()[member])?;
-        // Long enough to sleep in, short enough that a lost packet is noticed soon after its retry time.
+        // Short enough that a lost packet is noticed soon after its retry time.
         socket.set_read_timeout(Some((group.retry() / 4).max(Duration::from_millis(1))))?;
         let is_large = load.payload_bytes > super::payload_bytes_max(group);
         let socket = if is_large {
@@ -41,10 +42,10 @@ impl Link {
             BatchSocket::new(socket, load.clients)
         };
         Ok(Self {
-            socket: if load.apart { socket.apart() } else { socket },
-            rows: (load.reads.is_some_and(|percent| percent > 0) && !load.apart && load.clients > 1)
-                .then(Rows::default),
-            try_at: Instant::now(),
+            socket: if load.apart { socket.without_gso() } else { socket },
+            read_batches: (load.reads.is_some_and(|percent| percent > 0) && !load.apart && load.clients > 1)
+                .then(ReadBatcher::default),
+            probe_at: Instant::now(),
             credit: 0,
             datagrams: Vec::new(),
             ends: Vec::new(),
@@ -58,11 +59,11 @@ impl Link {
         member: usize,
         packets: impl Iterator<Item = &'p [u8]>,
     ) -> io::Result<()> {
-        let Some(rows) = &mut self.rows else { return self.socket.send(packets) };
+        let Some(read_batches) = &mut self.read_batches else { return self.socket.send(packets) };
         let now = Instant::now();
-        if now >= self.try_at {
-            (self.try_at, self.credit) = (now + TRY_EVERY, self.credit.max(1));
-            if !rows.are_for(member, now) {
+        if now >= self.probe_at {
+            (self.probe_at, self.credit) = (now + PROBE_INTERVAL, self.credit.max(1));
+            if !read_batches.is_enabled_for(member, now) {
                 let mut packets: Vec<_> = packets.collect();
                 self.socket.send(packets.pop().into_iter())?;
                 return self.socket.send(packets.into_iter());
@@ -71,27 +72,30 @@ impl Link {
         if self.credit == 0 {
             return self.socket.send(packets);
         }
-        self.socket.send(packets.filter(|packet| !rows.keep(member, &packet[HEADER_BYTES..], now)))?;
+        self.socket
+            .send(packets.filter(|packet| !read_batches.try_buffer(member, &packet[HEADER_BYTES..], now)))?;
         self.datagrams.clear();
         self.ends.clear();
-        rows.send(group, now, |_, datagram| {
+        read_batches.send(group, now, |_, datagram| {
             self.datagrams.extend_from_slice(datagram);
             self.ends.push(self.datagrams.len());
         });
         self.credit = self.credit.saturating_sub(self.ends.len());
         let mut start = 0;
-        self.socket.send_apart(
+        self.socket.send_without_gso(
             self.ends.iter().map(|end| &self.datagrams[std::mem::replace(&mut start, *end)..*end]),
         )
     }
 
-    /// Hands on the replies in datagram `i` of those last received.
-    pub fn replies(&mut self, group: &Group, i: usize, now: Instant, take: impl FnMut(&Packet<'_>)) {
+    /// Passes each reply in received datagram `i` to `on_reply`.
+    pub fn replies(&mut self, group: &Group, i: usize, now: Instant, on_reply: impl FnMut(&Packet<'_>)) {
         let datagram = group.decrypt(self.socket.datagram_mut(i));
-        let Some(rows) = &mut self.rows else { return group.parse(datagram).iter().for_each(take) };
-        if datagram.get(HEADER_BYTES) == Some(&TAG_ROW_REPLY) {
-            self.credit = VAIN_MAX;
+        let Some(read_batches) = &mut self.read_batches else {
+            return group.parse(datagram).iter().for_each(on_reply);
+        };
+        if datagram.get(HEADER_BYTES) == Some(&TAG_READ_BATCH_REPLY) {
+            self.credit = MISSES_MAX;
         }
-        rows.receive(group, datagram, now, take);
+        read_batches.receive(group, datagram, now, on_reply);
     }
 }

@@ -1,24 +1,24 @@
-//! What one session asks and what the answers have to be.
+//! Generates one session's requests and predicts their responses.
 //!
-//! A session's keys begin with its id, so nobody else writes them, and every value it writes is unique: the
-//! model is exact. An answer that belongs to another session, an older write or a write that was lost cannot pass.
+//! A session's keys start with its ID, so no other session writes them, and each of its values is unique. The
+//! model therefore detects misrouted responses, stale reads and lost writes.
 
 use super::Keys;
 use crate::{COMMAND_HEADER_BYTES, Command, Outcome};
 
-/// Keys of a session, unless it is given others.
+/// The default number of keys per session.
 const KEYS: usize = 4;
 const KEY_BYTES: usize = 9;
-/// One request in so many reads, ...
+/// The default mix has one GET per this many requests.
 const GET_EVERY: u64 = 8;
-/// ... and one in so many deletes.
+/// The default mix has one DEL per this many requests.
 const DELETE_EVERY: u64 = 64;
 
 /// Bytes of a command besides the value.
 pub const COMMAND_OVERHEAD_BYTES: usize = COMMAND_HEADER_BYTES + KEY_BYTES;
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-enum Asked {
+enum Request {
     Set { key: usize, counter: u64 },
     Get { key: usize },
     Delete { key: usize },
@@ -29,26 +29,26 @@ enum Asked {
 pub struct Model {
     id: u64,
     counter: u64,
-    asked: Asked,
+    pending: Request,
     /// The counter of the write that each key holds.
     keys: Vec<Option<u64>>,
-    /// Keys that are taken by chance, and not in turns.
+    /// The distribution, if keys are drawn at random rather than round-robin.
     drawn: Option<(Keys, fastrand::Rng)>,
     value: Vec<u8>,
     checks: usize,
-    /// Of a hundred requests so many read; `None`: the usual mix.
+    /// The percentage of reads, or `None` for the default mix.
     reads: Option<u8>,
-    /// The name of a key; its last byte tells which, of those that are drawn its last four.
+    /// A buffer for the key. Its last byte holds the key's index, or its last four if keys are drawn at random.
     name: Vec<u8>,
 }
 
 impl Model {
-    /// A session whose keys nobody has written yet.
+    /// Creates the model of a session whose keys do not exist yet.
     pub fn new(id: u64, payload_bytes: usize) -> Self {
         Self {
             id,
             counter: 0,
-            asked: Asked::Get { key: 0 },
+            pending: Request::Get { key: 0 },
             keys: vec![None; KEYS],
             drawn: None,
             value: vec![0; payload_bytes],
@@ -58,13 +58,13 @@ impl Model {
         }
     }
 
-    /// The same with keys whose names begin so, and can be read.
+    /// Uses printable keys that start with `prefix`.
     pub fn with_prefix(self, prefix: &str) -> Self {
         let name = format!("{prefix}{:016x}:0", self.id).into_bytes();
         Self { name, ..self }
     }
 
-    /// The names of all its keys.
+    /// Returns the session's keys.
     pub fn names(mut self) -> impl Iterator<Item = Vec<u8>> {
         (0..KEYS).map(move |key| self.name(key).to_vec())
     }
@@ -78,12 +78,12 @@ impl Model {
         &self.name
     }
 
-    /// The same with so many reads in a hundred requests, and no deletes.
+    /// Sets the percentage of reads. All other requests are then SETs.
     pub fn with_reads(self, reads: Option<u8>) -> Self {
         Self { reads, ..self }
     }
 
-    /// The same with these keys: it writes each, and then draws them.
+    /// Sets the key distribution. The session writes each key once, and then draws keys at random.
     pub fn with_keys(mut self, keys: Option<Keys>) -> Self {
         if let Some(keys) = keys {
             self.keys = vec![None; keys.count as usize];
@@ -100,95 +100,95 @@ impl Model {
         let count = self.keys.len() as u64;
         let drawn = self.drawn.as_mut().filter(|_| counter > count).map(|(keys, rng)| keys.draw(rng));
         let key = |n: u64| drawn.unwrap_or((n % count) as usize);
-        self.asked = if counter <= count {
-            // There is to be something to read.
-            Asked::Set { key: key(counter), counter }
+        self.pending = if counter <= count {
+            // Populate the keys first.
+            Request::Set { key: key(counter), counter }
         } else if let Some(percent) = self.reads {
             let reads = |requests: u64| requests * u64::from(percent) / 100;
             let is_read = reads(counter) > reads(counter - 1);
-            // Each by its own count: by that of all requests some keys would be only read, and the others only written.
+            // Count reads and writes separately. With a shared count, some keys would only be read and others only written.
             match is_read {
-                true => Asked::Get { key: key(reads(counter)) },
-                false => Asked::Set { key: key(counter - reads(counter)), counter },
+                true => Request::Get { key: key(reads(counter)) },
+                false => Request::Set { key: key(counter - reads(counter)), counter },
             }
         } else if counter.is_multiple_of(DELETE_EVERY) {
-            Asked::Delete { key: key(counter / DELETE_EVERY) }
+            Request::Delete { key: key(counter / DELETE_EVERY) }
         } else if counter > DELETE_EVERY && counter % DELETE_EVERY == 1 {
-            // What was just deleted has to be gone.
-            Asked::Get { key: key(counter / DELETE_EVERY) }
+            // Verify the preceding delete.
+            Request::Get { key: key(counter / DELETE_EVERY) }
         } else if counter.is_multiple_of(GET_EVERY) {
-            Asked::Get { key: key(counter / GET_EVERY) }
+            Request::Get { key: key(counter / GET_EVERY) }
         } else {
-            Asked::Set { key: key(counter), counter }
+            Request::Set { key: key(counter), counter }
         };
         self.encode(command);
     }
 
-    /// Appends a read of a key that was not read for this purpose yet; false if all were.
+    /// Appends a read of the next key to verify. Returns `false` once all keys have been verified.
     pub fn next_check(&mut self, command: &mut Vec<u8>) -> bool {
         if self.checks == self.keys.len() {
             return false;
         }
-        self.asked = Asked::Get { key: self.checks };
+        self.pending = Request::Get { key: self.checks };
         self.checks += 1;
         self.encode(command);
         true
     }
 
-    /// Appends a command as long as the longest.
+    /// Appends a command of the maximum length that this model generates.
     pub fn longest_command(&mut self, command: &mut Vec<u8>) {
-        self.asked = Asked::Set { key: 0, counter: 0 };
+        self.pending = Request::Set { key: 0, counter: 0 };
         self.encode(command);
     }
 
     fn encode(&mut self, command: &mut Vec<u8>) {
-        let (Asked::Set { key, .. } | Asked::Get { key } | Asked::Delete { key }) = self.asked;
-        if let Asked::Set { counter, .. } = self.asked {
+        let (Request::Set { key, .. } | Request::Get { key } | Request::Delete { key }) = self.pending;
+        if let Request::Set { counter, .. } = self.pending {
             write_value(self.id, counter, &mut self.value);
         }
         self.name(key);
         let key = &self.name;
-        let encoded = match self.asked {
-            Asked::Set { .. } => Command::Set { key, value: &self.value }.encode(command),
-            Asked::Get { .. } => Command::Get { key }.encode(command),
-            Asked::Delete { .. } => Command::Del { key }.encode(command),
+        let encoded = match self.pending {
+            Request::Set { .. } => Command::Set { key, value: &self.value }.encode(command),
+            Request::Get { .. } => Command::Get { key }.encode(command),
+            Request::Delete { .. } => Command::Del { key }.encode(command),
         };
         encoded.expect("a short key");
     }
 
     /// The size of the value that the last command writes, or 0.
     pub fn written_bytes(&self) -> u64 {
-        if matches!(self.asked, Asked::Set { .. }) { self.value.len() as u64 } else { 0 }
+        if matches!(self.pending, Request::Set { .. }) { self.value.len() as u64 } else { 0 }
     }
 
-    /// Checks the answer to the last command and remembers what it did.
+    /// Checks the response to the last command, and updates the model.
     pub fn check(&mut self, result: &[u8]) -> Result<(), String> {
         let outcome = Outcome::parse(result).map_err(|error| format!("malformed response: {error}"))?;
-        let wrong = |expected: &str| {
+        let mismatch = |expected: &str| {
             let outcome = format!("{outcome:?}");
-            Err(format!("{:?} returned {outcome:.400}, expected {expected}", self.asked))
+            Err(format!("{:?} returned {outcome:.400}, expected {expected}", self.pending))
         };
-        match self.asked {
-            Asked::Set { key, counter } => {
+        match self.pending {
+            Request::Set { key, counter } => {
                 if outcome != Outcome::Done {
-                    return wrong("done");
+                    return mismatch("done");
                 }
                 self.keys[key] = Some(counter);
             }
-            Asked::Get { key } => match self.keys[key] {
+            Request::Get { key } => match self.keys[key] {
                 None if outcome == Outcome::Absent => {}
-                None => return wrong("absent"),
+                None => return mismatch("absent"),
                 Some(counter) => {
                     write_value(self.id, counter, &mut self.value);
                     if outcome != Outcome::Value(&self.value) {
-                        return wrong(&format!("the value of write {counter}"));
+                        return mismatch(&format!("the value of write {counter}"));
                     }
                 }
             },
-            Asked::Delete { key } => {
+            Request::Delete { key } => {
                 let expected = if self.keys[key].is_some() { Outcome::Done } else { Outcome::Absent };
                 if outcome != expected {
-                    return wrong(&format!("{expected:?}"));
+                    return mismatch(&format!("{expected:?}"));
                 }
                 self.keys[key] = None;
             }
@@ -215,9 +215,9 @@ mod tests {
     use super::*;
     use crate::KvStore;
 
-    fn answer(store: &mut KvStore, command: &[u8]) -> Vec<u8> {
+    fn execute(store: &mut KvStore, command: &[u8]) -> Vec<u8> {
         let mut result = Vec::new();
-        // As a leader does: a read is no op, and may return more.
+        // Like a leader, use the read path, which allows longer results.
         if Command::parse(command).unwrap().is_read() {
             store.read(command, &mut result);
         } else {
@@ -232,10 +232,10 @@ mod tests {
             let (mut model, mut seen) = (Model::new(1, 8).with_reads(Some(percent)), [[false; KEYS]; 2]);
             for nth in 0..1000 {
                 model.next(&mut Vec::new());
-                match model.asked {
-                    Asked::Get { key } => seen[0][key] = true,
-                    Asked::Set { key, .. } => seen[1][key] |= nth >= KEYS,
-                    Asked::Delete { .. } => unreachable!("only in the usual mix"),
+                match model.pending {
+                    Request::Get { key } => seen[0][key] = true,
+                    Request::Set { key, .. } => seen[1][key] |= nth >= KEYS,
+                    Request::Delete { .. } => unreachable!("only in the usual mix"),
                 }
             }
             assert_eq!(seen, [[true; KEYS]; 2], "{percent} %");
@@ -252,9 +252,9 @@ mod tests {
                 for session in &mut sessions {
                     let mut command = Vec::new();
                     session.next(&mut command);
-                    gets += u32::from(matches!(session.asked, Asked::Get { .. }));
-                    deletes += u32::from(matches!(session.asked, Asked::Delete { .. }));
-                    let result = answer(&mut store, &command);
+                    gets += u32::from(matches!(session.pending, Request::Get { .. }));
+                    deletes += u32::from(matches!(session.pending, Request::Delete { .. }));
+                    let result = execute(&mut store, &command);
                     absent += u32::from(Outcome::parse(&result) == Ok(Outcome::Absent));
                     session.check(&result).unwrap();
                 }
@@ -264,7 +264,7 @@ mod tests {
                 let mut checks = 0;
                 let mut command = Vec::new();
                 while session.next_check(&mut command) {
-                    session.check(&answer(&mut store, &command)).unwrap();
+                    session.check(&execute(&mut store, &command)).unwrap();
                     command.clear();
                     checks += 1;
                 }
@@ -274,13 +274,13 @@ mod tests {
     }
 
     #[test]
-    fn as_many_read_as_are_to() {
+    fn read_percentage_is_exact() {
         for (percent, expected) in [(0, 0), (50, 50), (95, 95), (100, 100)] {
             let mut session = Model::new(1, 8).with_reads(Some(percent));
             (0..KEYS).for_each(|_| session.next(&mut Vec::new()));
             let is_read = |session: &mut Model| {
                 session.next(&mut Vec::new());
-                matches!(session.asked, Asked::Get { .. })
+                matches!(session.pending, Request::Get { .. })
             };
             assert_eq!((0..100).filter(|_| is_read(&mut session)).count(), expected);
         }
@@ -294,21 +294,21 @@ mod tests {
         for request in 1..=2000 {
             let mut command = Vec::new();
             session.next(&mut command);
-            session.check(&answer(&mut store, &command)).unwrap();
+            session.check(&execute(&mut store, &command)).unwrap();
             assert_eq!(store.len(), request.min(300));
         }
         assert_eq!(std::iter::from_fn(|| session.next_check(&mut Vec::new()).then_some(())).count(), 300);
     }
 
-    /// Runs until the first wrong answer; the store loses or mixes up writes as `harm` says.
-    fn first_complaint(harm: impl Fn(u64, &mut Vec<u8>)) -> Option<String> {
+    /// Returns the first error that the model reports when `corrupt` modifies the commands.
+    fn first_error(corrupt: impl Fn(u64, &mut Vec<u8>)) -> Option<String> {
         let mut store = KvStore::default();
         let mut session = Model::new(7, 64);
         for n in 0..200 {
             let mut command = Vec::new();
             session.next(&mut command);
-            harm(n, &mut command);
-            if let Err(text) = session.check(&answer(&mut store, &command)) {
+            corrupt(n, &mut command);
+            if let Err(text) = session.check(&execute(&mut store, &command)) {
                 return Some(text);
             }
         }
@@ -316,29 +316,29 @@ mod tests {
     }
 
     #[test]
-    fn wrong_stores_are_found_out() {
-        assert_eq!(first_complaint(|_, _| {}), None);
-        // A write is answered and lost.
-        let lost = first_complaint(|n, command| {
+    fn lost_and_corrupted_writes_are_detected() {
+        assert_eq!(first_error(|_, _| {}), None);
+        // A write is acknowledged but lost.
+        let lost = first_error(|n, command| {
             if n == 4 {
                 command[COMMAND_HEADER_BYTES..COMMAND_OVERHEAD_BYTES].fill(9);
             }
         });
         assert!(lost.is_some());
         // A value is one byte off.
-        let bent = first_complaint(|n, command| {
+        let corrupted = first_error(|n, command| {
             if n == 4 {
                 *command.last_mut().unwrap() ^= 1;
             }
         });
         assert!(
-            bent.unwrap().contains("expected the value of write 5"),
+            corrupted.unwrap().contains("expected the value of write 5"),
             "n = 4 is write 5, to the key read next"
         );
     }
 
     #[test]
-    fn an_answer_of_the_wrong_kind_is_a_complaint() {
+    fn wrong_result_type_is_detected() {
         let mut session = Model::new(7, 8);
         session.next(&mut Vec::new());
         assert!(session.check(&[]).unwrap_err().contains("malformed response"));

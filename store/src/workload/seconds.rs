@@ -1,4 +1,5 @@
-//! The 99th percentile of each second. One stall of a shared machine decides that of a whole minute; of these it spoils one.
+//! The 99th percentile of each second. One stall on a shared machine can determine the p99 of a whole run,
+//! but affects only one of these.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +8,7 @@ use hdrhistogram::Histogram;
 pub(super) struct Seconds {
     current: Histogram<u64>,
     ends: Instant,
-    /// Of those that are over, in nanoseconds.
+    /// The percentile of each completed second, in nanoseconds.
     pub p99: Vec<f64>,
 }
 
@@ -19,7 +20,7 @@ impl Seconds {
     pub fn record(&mut self, now: Instant, latency: Duration) {
         let ns = latency.as_nanos() as u64;
         while now >= self.ends {
-            // A second without an answer is as bad as the wait for the next one.
+            // A second without responses gets the latency of the next response.
             self.p99
                 .push(if self.current.is_empty() { ns } else { self.current.value_at_quantile(0.99) } as f64);
             self.current.reset();
@@ -34,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_second_has_its_own_also_one_without_an_answer() {
+    fn every_second_gets_a_percentile() {
         let start = Instant::now();
         let mut seconds = Seconds::new(start);
         for (ms, ns) in (1..=100).map(|n| (n, n)).chain([(1500, 7), (3500, 2000)]) {

@@ -1,3 +1,5 @@
+//! Tests of the load generator against fake replicas.
+
 use super::*;
 use crate::KvStore;
 use electrode::types::{ReplicaId, ReplicaSet, View};
@@ -10,13 +12,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use zerocopy::IntoBytes;
 
 /// What a fake replica does with the n-th request that it gets.
-enum Act {
+enum Action {
     Serve,
     Ignore,
     ServeTwice,
-    TurnDown(ReplyStatus, u8),
-    /// Answers, but the store does not change.
-    Forget,
+    Reject(ReplyStatus, u8),
+    /// Acknowledges the request without applying it.
+    LoseWrite,
 }
 
 struct FakeReplica {
@@ -26,7 +28,11 @@ struct FakeReplica {
 }
 
 impl FakeReplica {
-    fn start(socket: UdpSocket, config: &ClusterConfig, act: impl Fn(u64) -> Act + Send + 'static) -> Self {
+    fn start(
+        socket: UdpSocket,
+        config: &ClusterConfig,
+        action: impl Fn(u64) -> Action + Send + 'static,
+    ) -> Self {
         let address = socket.local_addr().unwrap();
         let stop = Arc::new(AtomicBool::new(false));
         socket.set_read_timeout(Some(Duration::from_millis(5))).unwrap();
@@ -41,26 +47,28 @@ impl FakeReplica {
         let stopped = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
             let mut store = KvStore::default();
-            // Exactly once, as a client table does it.
+            // Deduplicates requests, like a client table.
             let mut answered: HashMap<u64, (u64, Vec<u8>)> = HashMap::new();
             let mut buffer = [0; 2048];
             let mut count = 0;
             while !stopped.load(Ordering::Relaxed) {
                 let Ok((length, from)) = socket.recv_from(&mut buffer) else { continue };
                 let Some(Packet::Request(request)) = group.parse(&buffer[..length]) else { continue };
-                let act = act(count);
+                let action = action(count);
                 count += 1;
-                let (status, leader, times) = match act {
-                    Act::Ignore => continue,
-                    Act::Serve | Act::Forget => (ReplyStatus::Ok, me, 1),
-                    Act::ServeTwice => (ReplyStatus::Ok, me, 2),
-                    Act::TurnDown(status, leader) => (status, leader, 1),
+                let (status, leader, times) = match action {
+                    Action::Ignore => continue,
+                    Action::Serve | Action::LoseWrite => (ReplyStatus::Ok, me, 1),
+                    Action::ServeTwice => (ReplyStatus::Ok, me, 2),
+                    Action::Reject(status, leader) => (status, leader, 1),
                 };
                 let mut result = Vec::new();
                 if status == ReplyStatus::Ok {
                     match answered.get(&request.client) {
                         Some((number, old)) if *number == request.request => result.clone_from(old),
-                        _ if matches!(act, Act::Forget) => store.clone().apply(request.command, &mut result),
+                        _ if matches!(action, Action::LoseWrite) => {
+                            store.clone().apply(request.command, &mut result)
+                        }
                         _ => store.apply(request.command, &mut result),
                     }
                     answered.insert(request.client, (request.request, result.clone()));
@@ -102,18 +110,18 @@ fn sockets<const N: usize>() -> ([UdpSocket; N], ClusterConfig) {
     (sockets, config)
 }
 
-/// Drives `clients` sessions until `answers` answers came, then drains.
-fn drive(config: &ClusterConfig, clients: usize, answers: u64) -> Outcome {
-    drive_load(config, Load::closed(clients, 64), answers)
+/// Runs `clients` sessions for the given number of responses, then drains.
+fn drive(config: &ClusterConfig, clients: usize, responses: u64) -> Outcome {
+    drive_load(config, Load::closed(clients, 64), responses)
 }
 
-fn drive_load(config: &ClusterConfig, load: Load, answers: u64) -> Outcome {
+fn drive_load(config: &ClusterConfig, load: Load, responses: u64) -> Outcome {
     let group = Group::new(config);
     let control = Control::default();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     std::thread::scope(|scope| {
         let run = scope.spawn(|| run(socket, &group, load, &control));
-        for (phase, until) in [(Phase::Measure, answers / 2), (Phase::Drain, answers)] {
+        for (phase, until) in [(Phase::Measure, responses / 2), (Phase::Drain, responses)] {
             while control.answered() < until && !run.is_finished() {
                 std::thread::sleep(Duration::from_millis(1));
             }
@@ -124,23 +132,23 @@ fn drive_load(config: &ClusterConfig, load: Load, answers: u64) -> Outcome {
 }
 
 #[test]
-fn a_correct_service_is_found_correct() {
+fn correct_service_has_no_errors() {
     let ([socket], config) = sockets();
-    let replica = FakeReplica::start(socket, &config, |_| Act::Serve);
+    let replica = FakeReplica::start(socket, &config, |_| Action::Serve);
     let outcome = drive(&config, 16, 2000);
     assert_eq!((outcome.errors, outcome.error_samples), (0, vec![]));
     assert!(outcome.checked >= 2000 + 16 * 4, "the keys are read once more: {}", outcome.checked);
     assert!(outcome.requests > 0 && outcome.requests <= outcome.checked);
-    // A session that waited for longer than all answers when the window ended has none.
+    // Each session can add a latency for a request that was in flight when the window ended.
     assert!((outcome.requests..=outcome.requests + 16).contains(&outcome.latency.len()));
     assert!(outcome.seconds > 0.0);
     assert!(replica.stop() >= outcome.checked);
 }
 
-/// What one lost request holds up counts, too: a closed loop would have asked for nothing meanwhile.
+/// Requests that queue behind a lost one count too. A closed loop would not have sent them.
 #[test]
-fn an_open_loop_omits_no_wait() {
-    let lost = |n| if n == 700 { Act::Ignore } else { Act::Serve };
+fn open_loop_avoids_coordinated_omission() {
+    let lost = |n| if n == 700 { Action::Ignore } else { Action::Serve };
     let slow = |rate| {
         let ([socket], mut config) = sockets();
         // The first probe waits for a sixteenth of this.
@@ -157,12 +165,12 @@ fn an_open_loop_omits_no_wait() {
     };
     // Of the 500 that arrive while the session waits 100 ms, half wait longer than 50 ms.
     assert!(slow(Some(5000.0)) >= 250);
-    // Unless the machine itself is slow.
+    // The margin allows for a slow machine.
     assert!(slow(None) < 250);
 }
 
-/// A run in its window, with what each of three sessions asked so long ago, and the answers' times.
-fn window_end(rate: Option<f64>, asked_ms: [u64; 3], answers_ms: &[u64]) -> Outcome {
+/// Ends a window in which three requests have waited for `waiting_ms`, and others completed with `latencies_ms`.
+fn window_end(rate: Option<f64>, waiting_ms: [u64; 3], latencies_ms: &[u64]) -> Outcome {
     let ([_socket], config) = sockets();
     let (group, control) = (Group::new(&config), Control::default());
     let load =
@@ -171,19 +179,19 @@ fn window_end(rate: Option<f64>, asked_ms: [u64; 3], answers_ms: &[u64]) -> Outc
     let start = Instant::now();
     run.window_start = Some(start);
     let now = start + Duration::from_secs(1);
-    for (client, ms) in run.clients.iter_mut().zip(asked_ms) {
+    for (client, ms) in run.clients.iter_mut().zip(waiting_ms) {
         client.session.begin(&group, b"x", start);
         client.arrived = now - Duration::from_millis(ms);
     }
-    answers_ms.iter().for_each(|ms| run.outcome.latency.record(ms * 1_000_000).unwrap());
+    latencies_ms.iter().for_each(|ms| run.outcome.latency.record(ms * 1_000_000).unwrap());
     run.phase = Phase::Measure;
     control.enter(Phase::Drain);
-    run.follow_phase(now);
+    run.update_phase(now);
     run.outcome
 }
 
 #[test]
-fn who_has_no_answer_when_the_window_ends_counts() {
+fn requests_in_flight_at_window_end_are_recorded() {
     let milliseconds = |outcome: &Outcome| {
         let values = outcome.latency.iter_recorded();
         values.map(|at| (at.value_iterated_to() as f64 / 1e6).round() as u64).collect::<Vec<_>>()
@@ -191,25 +199,24 @@ fn who_has_no_answer_when_the_window_ends_counts() {
     let open = window_end(Some(0.001), [1, 7, 30], &[2, 9]);
     assert_eq!(milliseconds(&open), [1, 2, 7, 9, 30]);
     let closed = window_end(None, [1, 7, 30], &[2, 9]);
-    assert_eq!(milliseconds(&closed), [2, 9, 30], "the others have merely just asked");
+    assert_eq!(milliseconds(&closed), [2, 9, 30], "recent requests are not recorded");
     let stuck = window_end(None, [900, 900, 900], &[]);
     assert_eq!((stuck.latency.len(), stuck.requests, stuck.seconds), (3, 0, 1.0));
 }
 
-/// What was received when the phase changes was answered in the window, and in it the session asks again.
 #[test]
-fn what_came_before_the_end_of_the_window_is_measured() {
+fn response_received_with_phase_change_is_measured() {
     let ([socket], mut config) = sockets();
     // The generator waits for the answer, however slow this machine is.
     config.timeouts.client_retry_ms = 40_000;
     config.timeouts.request_timeout_ms = 60_000;
     let (group, control) = (Group::new(&config), Control::default());
-    let replica = FakeReplica::start(socket, &config, |_| Act::Serve);
+    let replica = FakeReplica::start(socket, &config, |_| Action::Serve);
     let client = UdpSocket::bind("127.0.0.1:0").unwrap();
     let mut run = Run::new(&group, Load::closed(1, 8), &control);
     run.phase = Phase::Measure;
     run.window_start = Some(Instant::now());
-    // Already over when the first answer comes.
+    // The phase changes before the first response arrives.
     control.enter(Phase::Drain);
     run.work(client).unwrap();
     assert_eq!((run.outcome.requests, run.outcome.latency.len()), (1, 1));
@@ -217,23 +224,23 @@ fn what_came_before_the_end_of_the_window_is_measured() {
 }
 
 #[test]
-fn only_a_session_that_is_alone_looks_before_it_sleeps() {
-    let looks = |clients, rate| {
+fn only_single_closed_loop_session_busy_polls() {
+    let busy_polls = |clients, rate| {
         Load { clients, payload_bytes: 8, rate, reads: None, apart: false, together: 1, keys: None }
-            .is_dialogue()
+            .is_single_closed_loop()
     };
-    assert!(looks(1, None));
-    assert!(!looks(2, None) && !looks(1, Some(10.0)));
+    assert!(busy_polls(1, None));
+    assert!(!busy_polls(2, None) && !busy_polls(1, Some(10.0)));
 }
 
 #[test]
-fn lost_and_doubled_packets_are_healed() {
+fn lost_and_duplicate_packets_are_tolerated() {
     let ([socket], config) = sockets();
     let replica = FakeReplica::start(socket, &config, |n| match n % 11 {
-        3 => Act::Ignore,
-        5 => Act::ServeTwice,
-        7 => Act::TurnDown(ReplyStatus::TryAgain, 0),
-        _ => Act::Serve,
+        3 => Action::Ignore,
+        5 => Action::ServeTwice,
+        7 => Action::Reject(ReplyStatus::TryAgain, 0),
+        _ => Action::Serve,
     });
     let outcome = drive(&config, 4, 300);
     assert_eq!((outcome.errors, outcome.error_samples), (0, vec![]));
@@ -242,11 +249,12 @@ fn lost_and_doubled_packets_are_healed() {
 }
 
 #[test]
-fn a_forgotten_write_is_an_error_and_the_run_goes_on() {
+fn lost_write_is_reported_and_run_continues() {
     let ([socket], config) = sockets();
-    // Of 4 x 8 requests all writes of a while are forgotten, so some session reads a key that should be there.
-    let replica =
-        FakeReplica::start(socket, &config, |n| if (20..60).contains(&n) { Act::Forget } else { Act::Serve });
+    // Drop enough consecutive writes that some session reads one of their keys.
+    let replica = FakeReplica::start(socket, &config, |n| {
+        if (20..60).contains(&n) { Action::LoseWrite } else { Action::Serve }
+    });
     let outcome = drive(&config, 4, 1000);
     assert!(outcome.errors > 0);
     assert!(outcome.error_samples[0].contains("expected"), "{:?}", outcome.error_samples);
@@ -258,20 +266,20 @@ fn a_forgotten_write_is_an_error_and_the_run_goes_on() {
 fn hints_lead_to_the_leader() {
     let ([first, second], mut config) = sockets();
     (config.timeouts.client_retry_ms, config.timeouts.request_timeout_ms) = (10_000, 60_000);
-    let wrong = FakeReplica::start(first, &config, |_| Act::TurnDown(ReplyStatus::NotLeader, 1));
-    let leader = FakeReplica::start(second, &config, |_| Act::Serve);
+    let follower = FakeReplica::start(first, &config, |_| Action::Reject(ReplyStatus::NotLeader, 1));
+    let leader = FakeReplica::start(second, &config, |_| Action::Serve);
     assert_eq!(leader.address, config.replicas[1]);
     let outcome = drive(&config, 8, 500);
     assert_eq!((outcome.errors, outcome.error_samples), (0, vec![]));
-    assert!(wrong.stop() <= 8 * 2, "nobody goes on asking");
+    assert!(follower.stop() <= 8 * 2, "all sessions follow the redirect");
     assert!(leader.stop() >= 500);
 }
 
 #[test]
-fn a_group_that_is_silent_is_counted_and_ends() {
+fn unresponsive_group_ends_run_with_errors() {
     let ([socket], mut config) = sockets();
     config.timeouts.request_timeout_ms = 100;
-    let replica = FakeReplica::start(socket, &config, |_| Act::Ignore);
+    let replica = FakeReplica::start(socket, &config, |_| Action::Ignore);
     let group = Group::new(&config);
     let control = Control::default();
     control.enter(Phase::Drain);
@@ -306,7 +314,7 @@ fn generator_speed() {
     };
     for clients in [1, 16, 64] {
         let ([socket], config) = sockets();
-        let replica = FakeReplica::start(socket, &config, |_| Act::Serve);
+        let replica = FakeReplica::start(socket, &config, |_| Action::Serve);
         let (group, control) = (Group::new(&config), Control::default());
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let ns = std::thread::scope(|scope| {
@@ -328,8 +336,8 @@ fn generators_share_sessions_rate_and_keys() {
     let keys = Some(Keys { count: 50, skew: Skew::Uniform });
     let load = Load { rate: Some(1000.0), keys, ..Load::closed(5, 8) };
     let parts = |generators| {
-        let told = |part: &Load| (part.clients, part.rate.unwrap(), part.keys.unwrap().count);
-        load.parts(generators).iter().map(told).collect::<Vec<_>>()
+        let summary = |part: &Load| (part.clients, part.rate.unwrap(), part.keys.unwrap().count);
+        load.parts(generators).iter().map(summary).collect::<Vec<_>>()
     };
     assert_eq!(parts(1), [(5, 1000.0, 50)]);
     assert_eq!(parts(2), [(3, 600.0, 30), (2, 400.0, 20)]);

@@ -1,4 +1,4 @@
-//! Nodes in one process, which take turns when the test says so: what their kernels do meanwhile is nobody's turn.
+//! Tests with all nodes in one process. A node runs only when the test steps it, but its kernel programs always run.
 
 use std::time::Instant;
 
@@ -6,7 +6,7 @@ use electrode::transport::PeerState;
 use electrode::types::ReplicaId;
 
 use super::*;
-use crate::site::Site;
+use crate::testbed::Testbed;
 
 const MEMBERS: usize = 3;
 
@@ -16,7 +16,7 @@ struct Member {
 }
 
 impl Member {
-    fn new(site: &Site, me: u8) -> Self {
+    fn new(site: &Testbed, me: u8) -> Self {
         let config =
             EndpointConfig { backend: Backend::Ebpf, ..EndpointConfig::new(site.members(), ReplicaId(me)) };
         let dir = tempfile::tempdir().unwrap();
@@ -32,11 +32,11 @@ impl Member {
         self.core.tick().unwrap();
     }
 
-    /// Takes what has arrived, but for messages of `unheard`, and sends what there is to say.
-    fn turn(&mut self, unheard: Option<ReplicaId>) {
+    /// Runs one iteration, and drops the messages from `ignored`.
+    fn step(&mut self, ignored: Option<ReplicaId>) {
         self.core.poll().unwrap();
-        self.core.incoming.retain(|message| member_of(message.get_sender()) != unheard);
-        self.core.settle().unwrap();
+        self.core.incoming.retain(|message| member_of(message.get_sender()) != ignored);
+        self.core.step().unwrap();
         self.core.send(true).unwrap();
     }
 
@@ -54,39 +54,39 @@ impl Member {
     }
 }
 
-/// Members of which the first leads; `None` without eBPF.
-fn group(site: &Site) -> Option<Vec<Member>> {
+/// Starts a group in which member 0 leads. Returns `None` without eBPF.
+fn group(site: &Testbed) -> Option<Vec<Member>> {
     if !site.has_ebpf() {
         return None;
     }
     let mut members: Vec<Member> = (0..MEMBERS as u8).map(|me| Member::new(site, me)).collect();
     while !members[0].core.frontend.is_leader() {
         members.iter_mut().for_each(Member::tick);
-        (0..10).for_each(|_| members.iter_mut().for_each(|member| member.turn(None)));
+        (0..10).for_each(|_| members.iter_mut().for_each(|member| member.step(None)));
     }
     members[0].propose();
     decide(&mut members);
     Some(members)
 }
 
-/// They take turns until all have applied what the first of them holds.
+/// Steps the members until all have applied the log of the first.
 fn decide(members: &mut [Member]) {
-    let since = Instant::now();
+    let start = Instant::now();
     while members.iter().any(|member| member.applied() < members[0].core.paxos.get_accepted_idx()) {
-        members.iter_mut().for_each(|member| member.turn(None));
-        assert!(since.elapsed().as_secs() < 30, "only {} are decided", members[0].applied());
+        members.iter_mut().for_each(|member| member.step(None));
+        assert!(start.elapsed().as_secs() < 30, "only {} are decided", members[0].applied());
     }
 }
 
 /// The leader would stall while it copies and encodes the whole missing suffix for an `AcceptSync`.
 #[test]
-fn a_follower_that_has_missed_many_broadcasts_catches_up_without_a_resync() {
-    let site = Site::new(MEMBERS);
+fn lagging_follower_catches_up_without_resync() {
+    let site = Testbed::new(MEMBERS);
     let Some(mut members) = group(&site) else { return };
     members[2].core.transport.freeze().unwrap();
     for _ in 0..9000 {
         members[0].propose();
-        members[..2].iter_mut().for_each(|member| member.turn(None));
+        members[..2].iter_mut().for_each(|member| member.step(None));
         members[2].core.poll().unwrap();
     }
     assert!(members[2].applied() < 100);
@@ -95,45 +95,48 @@ fn a_follower_that_has_missed_many_broadcasts_catches_up_without_a_resync() {
 }
 
 #[test]
-fn a_follower_that_falls_behind_keeps_its_cpu() {
-    let site = Site::new(MEMBERS);
+fn lagging_follower_does_not_yield() {
+    let site = Testbed::new(MEMBERS);
     let Some(mut members) = group(&site) else { return };
-    for (entries, offers) in [(BEHIND_ENTRIES + 100, false), (100, true)] {
+    for (entries, yields) in [(BEHIND_ENTRIES + 100, false), (100, true)] {
         (0..entries).for_each(|_| members[0].propose());
         decide(&mut members[..2]);
-        // One more tells the last member's kernel what is decided.
+        // Another broadcast carries the commit index to the last member's kernel.
         members[0].propose();
         decide(&mut members[..2]);
-        let (since, matched) = (Instant::now(), members[0].applied() as u64);
+        let (start, matched) = (Instant::now(), members[0].applied() as u64);
         while members[0].core.transport.peer_state(ReplicaId(2)) != (PeerState::Joined { matched }) {
-            members[0].turn(None);
-            assert!(since.elapsed().as_secs() < 30, "its kernel does not acknowledge");
+            members[0].step(None);
+            assert!(start.elapsed().as_secs() < 30, "its kernel does not acknowledge");
         }
-        members[2].turn(None);
-        assert_eq!((members[0].core.turn.is_some(), members[2].core.turn.is_some()), (false, offers));
+        members[2].step(None);
+        assert_eq!(
+            (members[0].core.cpu_yield.is_some(), members[2].core.cpu_yield.is_some()),
+            (false, yields)
+        );
     }
 }
 
-/// The others do not hear their leader and elect another one, while their kernels go on acknowledging what it sends. Each time that
-/// they may elect somebody there is an entry that only their kernels know of.
+/// The followers drop the leader's messages and elect a new leader, while their kernels keep acknowledging
+/// its broadcasts. Before each tick, there is an entry that only their kernel logs hold.
 #[test]
-fn what_kernels_have_acknowledged_is_the_next_leaders() {
-    let site = Site::new(MEMBERS);
+fn kernel_acked_entries_survive_leader_change() {
+    let site = Testbed::new(MEMBERS);
     let Some(mut members) = group(&site) else { return };
-    let old = Some(ReplicaId(0));
+    let old_leader = Some(ReplicaId(0));
     let mut decided = 0;
     let next = loop {
         let [leader, others @ ..] = &mut members[..] else { unreachable!("three") };
         let before = leader.core.paxos.get_accepted_idx();
         leader.propose();
-        let since = Instant::now();
-        // Nobody else has a turn. Once they have promised to follow another one it is decided no more.
-        while leader.core.paxos.get_decided_idx() <= before && since.elapsed().as_millis() < 500 {
-            leader.turn(None);
+        let start = Instant::now();
+        // Only the leader runs. The entry stays undecided once the followers have promised a newer ballot.
+        while leader.core.paxos.get_decided_idx() <= before && start.elapsed().as_millis() < 500 {
+            leader.step(None);
         }
         decided = decided.max(leader.core.paxos.get_decided_idx());
         others.iter_mut().for_each(Member::tick);
-        (0..10).for_each(|_| others.iter_mut().for_each(|member| member.turn(old)));
+        (0..10).for_each(|_| others.iter_mut().for_each(|member| member.step(old_leader)));
         if let Some(next) = others.iter().position(|member| member.core.frontend.is_leader()) {
             break next + 1;
         }
@@ -144,24 +147,24 @@ fn what_kernels_have_acknowledged_is_the_next_leaders() {
 
 /// An open gate would acknowledge the new leader's entries as duplicates of the deposed leader's undecided ones.
 #[test]
-fn the_gate_stays_frozen_until_a_stale_suffix_is_replaced() {
-    let site = Site::new(MEMBERS);
+fn gate_stays_frozen_until_stale_suffix_is_replaced() {
+    let site = Testbed::new(MEMBERS);
     let Some(mut members) = group(&site) else { return };
     let [deposed, others @ ..] = &mut members[..] else { unreachable!("three") };
     (0..5).for_each(|_| deposed.propose());
     let stale_length = deposed.core.paxos.get_accepted_idx();
-    let since = Instant::now();
+    let start = Instant::now();
     let next = loop {
-        assert!(since.elapsed().as_secs() < 30, "no leader is elected");
+        assert!(start.elapsed().as_secs() < 30, "no leader is elected");
         others.iter_mut().for_each(Member::tick);
-        (0..10).for_each(|_| others.iter_mut().for_each(|member| member.turn(Some(ReplicaId(0)))));
+        (0..10).for_each(|_| others.iter_mut().for_each(|member| member.step(Some(ReplicaId(0)))));
         if let Some(next) = others.iter().position(|member| member.core.frontend.is_leader()) {
             break next;
         }
     };
     while deposed.core.paxos.get_promise() != others[next].core.paxos.get_promise() {
-        assert!(since.elapsed().as_secs() < 30, "the new ballot does not arrive");
-        deposed.turn(None);
+        assert!(start.elapsed().as_secs() < 30, "the new ballot does not arrive");
+        deposed.step(None);
     }
     assert_eq!(deposed.core.paxos.get_accepted_idx(), stale_length);
     assert_eq!(deposed.core.transport.following(), None);

@@ -1,7 +1,6 @@
-//! The four calls of etcd's v3 API that the comparison needs, as its `rpc.proto` and `kv.proto` number them.
+//! The four calls of etcd's v3 API that the comparison needs, with the field numbers of `rpc.proto` and `kv.proto`.
 //!
-//! Written down here, for the crates that know all of it want a `protoc` at build time. Fields that nobody reads are
-//! left out: protobuf skips them.
+//! They are defined here because the complete client crates need `protoc` at build time. Unused fields are omitted.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -22,21 +21,21 @@ const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 /// A call that takes longer has failed.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Sessions that share a connection. One connection for all of them, or one for each, was no faster.
-const SESSIONS_A_CONNECTION: usize = 16;
+const SESSIONS_PER_CONNECTION: usize = 16;
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RpcError {
-    /// No connection.
+    /// The connection failed.
     #[error("{0}")]
     Transport(#[from] tonic::transport::Error),
-    /// The server refused.
+    /// The server returned an error.
     #[error("{0}")]
     Refused(#[from] Box<tonic::Status>),
-    /// It does not know who leads, or others know otherwise.
+    /// A member has no leader, or the members disagree.
     #[error("the members do not agree on a leader")]
     NoLeader,
-    /// Not a command that is used here.
+    /// The command is not SET, GET or DEL.
     #[error("the load generator makes no such command")]
     Command,
 }
@@ -52,7 +51,7 @@ struct PutRequest {
 #[derive(Clone, PartialEq, Message)]
 struct PutResponse {}
 
-/// Of one key, in Range and DeleteRange.
+/// A Range or DeleteRange request for one key.
 #[derive(Clone, PartialEq, Message)]
 struct KeyRequest {
     #[prost(bytes = "vec", tag = "1")]
@@ -96,18 +95,18 @@ struct StatusResponse {
     leader: u64,
 }
 
-/// The leader's host, if all members agree.
+/// Returns the leader's host, if all members agree.
 pub async fn leader(hosts: &[IpAddr]) -> Result<IpAddr, RpcError> {
     let mut found: Option<(u64, Option<IpAddr>)> = None;
     for &host in hosts {
         let mut grpc = Grpc::new(endpoint(host)?.connect().await?);
         let status: StatusResponse = call(&mut grpc, STATUS, StatusRequest {}).await?;
-        let (leader, known) = found.get_or_insert((status.leader, None));
+        let (leader, leader_host) = found.get_or_insert((status.leader, None));
         if status.leader == 0 || status.leader != *leader {
             return Err(RpcError::NoLeader);
         }
         if status.header.is_some_and(|header| header.member_id == *leader) {
-            *known = Some(host);
+            *leader_host = Some(host);
         }
     }
     found.and_then(|(_, host)| host).ok_or(RpcError::NoLeader)
@@ -116,7 +115,7 @@ pub async fn leader(hosts: &[IpAddr]) -> Result<IpAddr, RpcError> {
 /// Opens sessions to one server. They share connections.
 pub async fn connect(host: IpAddr, sessions: usize) -> Result<Vec<Client>, RpcError> {
     let mut channels = Vec::new();
-    for _ in 0..sessions.div_ceil(SESSIONS_A_CONNECTION) {
+    for _ in 0..sessions.div_ceil(SESSIONS_PER_CONNECTION) {
         channels.push(endpoint(host)?.connect().await?);
     }
     Ok(channels
@@ -140,7 +139,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Has one of our commands executed, and writes the answer as our store would.
+    /// Executes a command of Electrode's store, and writes the response in that store's encoding.
     pub async fn execute(&mut self, command: &[u8], result: &mut Vec<u8>) -> Result<(), RpcError> {
         result.clear();
         match Command::parse(command) {
@@ -151,16 +150,16 @@ impl Client {
             }
             Ok(Command::Get { key }) => {
                 let request = KeyRequest { key: key.to_vec() };
-                let found: RangeResponse = call(&mut self.grpc, RANGE, request).await?;
-                match &found.kvs[..] {
+                let range: RangeResponse = call(&mut self.grpc, RANGE, request).await?;
+                match &range.kvs[..] {
                     [] => Outcome::Absent.encode(result),
                     [pair, ..] => Outcome::Value(&pair.value).encode(result),
                 }
             }
             Ok(Command::Del { key }) => {
                 let request = KeyRequest { key: key.to_vec() };
-                let gone: DeleteRangeResponse = call(&mut self.grpc, DELETE_RANGE, request).await?;
-                (if gone.deleted > 0 { Outcome::Done } else { Outcome::Absent }).encode(result);
+                let deletion: DeleteRangeResponse = call(&mut self.grpc, DELETE_RANGE, request).await?;
+                (if deletion.deleted > 0 { Outcome::Done } else { Outcome::Absent }).encode(result);
             }
             _ => return Err(RpcError::Command),
         }
@@ -175,18 +174,17 @@ where
 {
     grpc.ready().await?;
     let codec = ProstCodec::<Q, A>::default();
-    let answer = grpc.unary(tonic::Request::new(request), PathAndQuery::from_static(path), codec).await;
-    Ok(answer.map_err(Box::new)?.into_inner())
+    let response = grpc.unary(tonic::Request::new(request), PathAndQuery::from_static(path), codec).await;
+    Ok(response.map_err(Box::new)?.into_inner())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Bytes as a protobuf compiler would write them for `PutRequest { key: "k", value: "v" }`, and an answer with fields
-    /// that are not read here.
+    /// The responses include fields that this module omits.
     #[test]
-    fn fields_have_the_numbers_of_the_protocol() {
+    fn field_numbers_match_etcd_protocol() {
         let put = PutRequest { key: b"k".to_vec(), value: b"v".to_vec() };
         assert_eq!(put.encode_to_vec(), [0x0a, 1, b'k', 0x12, 1, b'v']);
         // header (1) {}, kvs (2) { key (1), mod_revision (3), value (5) }, count (4).

@@ -1,5 +1,5 @@
-//! Closed-loop load on a server: as many sessions as clients, each with one request under way, on one thread, with the
-//! requests and the checks of our own load generator ([`paxos_demo::workload::model`]).
+//! A single-threaded closed-loop load generator. It uses the requests and checks of Electrode's
+//! ([`paxos_demo::workload::model`]).
 
 use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
@@ -12,45 +12,49 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use paxos_demo::session::random_id;
 use paxos_demo::workload::model::Model;
-use paxos_demo::workload::{Control, Look, Phase, Unanswered};
+use paxos_demo::workload::{BusyPoll, Control, Phase, Unanswered};
 use tokio::task::LocalSet;
 
-use super::{ClientError, Server, Shape, runtime};
+use super::{ClientError, RunParams, Server, runtime};
 
-/// Slowest answer that the histogram tells apart from slower ones.
+/// The upper bound of the latency histogram.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
-/// Descriptions of errors kept; their number is counted in full.
+/// How many error descriptions are kept. All errors are counted.
 const ERROR_SAMPLES: usize = 8;
 
-/// What a run found.
+/// The results of a run.
 #[derive(Debug)]
 pub struct Outcome {
-    /// Requests answered within the measured window.
+    /// Requests completed in the measured window.
     pub requests: u64,
     /// Length of that window.
     pub seconds: f64,
-    /// Answers checked in the whole run.
+    /// Responses checked in the whole run.
     pub checked: u64,
-    /// Wrong and missing answers of the whole run.
+    /// Wrong and missing responses in the whole run.
     pub errors: u64,
-    /// The first few of them, described.
+    /// Descriptions of the first errors.
     pub error_samples: Vec<String>,
-    /// Nanoseconds from send to answer, within the window.
+    /// Request latencies in the window, in nanoseconds.
     pub latency: Histogram<u64>,
 }
 
-/// What all sessions share.
+/// State shared by all sessions.
 struct Run {
     control: Arc<Control>,
     phase: Cell<Phase>,
     window_start: Cell<Option<Instant>>,
-    /// When each session asked what it has no answer to.
-    asked: RefCell<Vec<Option<Instant>>>,
+    /// The send time of each session's outstanding request.
+    sent_at: RefCell<Vec<Option<Instant>>>,
     outcome: RefCell<Outcome>,
 }
 
-/// Runs the load until `control` says otherwise. Called in the clients' namespace.
-pub fn run<S: Server>(leader: IpAddr, shape: &Shape, control: Arc<Control>) -> Result<Outcome, ClientError> {
+/// Runs the load until `control` ends it. Call this in the clients' namespace.
+pub fn run<S: Server>(
+    leader: IpAddr,
+    params: &RunParams,
+    control: Arc<Control>,
+) -> Result<Outcome, ClientError> {
     let latency =
         Histogram::new_with_bounds(1, LATENCY_MAX.as_nanos() as u64, 3).expect("constant bounds are valid");
     let outcome =
@@ -59,19 +63,19 @@ pub fn run<S: Server>(leader: IpAddr, shape: &Shape, control: Arc<Control>) -> R
         control,
         phase: Cell::new(Phase::WarmUp),
         window_start: Cell::new(None),
-        asked: RefCell::new(vec![None; shape.clients]),
+        sent_at: RefCell::new(vec![None; params.clients]),
         outcome: RefCell::new(outcome),
     });
     let scope = LocalSet::new();
     scope.block_on(&runtime()?, async {
-        let clients = S::connect(leader, shape.clients).await?;
-        // A task each: who has an answer goes on, and nobody else is looked at.
+        let clients = S::connect(leader, params.clients).await?;
+        // With one task per session, a response wakes only its own session.
         let sessions: Vec<_> = clients
             .into_iter()
             .enumerate()
             .map(|(number, client)| {
-                let (run, shape) = (Rc::clone(&run), *shape);
-                tokio::task::spawn_local(async move { run.session::<S>(number, client, shape).await })
+                let (run, params) = (Rc::clone(&run), *params);
+                tokio::task::spawn_local(async move { run.session::<S>(number, client, params).await })
             })
             .collect();
         for session in sessions {
@@ -87,9 +91,9 @@ pub fn run<S: Server>(leader: IpAddr, shape: &Shape, control: Arc<Control>) -> R
 }
 
 impl Run {
-    /// One session, to its end.
-    async fn session<S: Server>(&self, number: usize, mut client: S::Session, shape: Shape) {
-        let mut model = Model::new(random_id(), shape.payload_bytes).with_reads(shape.reads);
+    /// Runs one session until the load ends.
+    async fn session<S: Server>(&self, number: usize, mut client: S::Session, params: RunParams) {
+        let mut model = Model::new(random_id(), params.payload_bytes).with_reads(params.reads);
         let (mut command, mut result) = (Vec::new(), Vec::new());
         loop {
             command.clear();
@@ -105,16 +109,16 @@ impl Run {
                 return;
             }
             let started = Instant::now();
-            self.asked.borrow_mut()[number] = Some(started);
+            self.sent_at.borrow_mut()[number] = Some(started);
             let execute = S::execute(&mut client, &command, &mut result);
-            let executed = if shape.clients == 1 {
-                let look = Look::begin();
-                looked_for(execute, || look.goes_on()).await
+            let executed = if params.clients == 1 {
+                let spin = BusyPoll::begin();
+                busy_poll(execute, || spin.should_continue()).await
             } else {
                 execute.await
             };
             let now = Instant::now();
-            self.asked.borrow_mut()[number] = None;
+            self.sent_at.borrow_mut()[number] = None;
             let verdict = match executed {
                 Ok(()) => {
                     self.control.add_written_bytes(model.written_bytes());
@@ -122,15 +126,15 @@ impl Run {
                 }
                 Err(error) => Err(error.to_string()),
             };
-            // What has come belongs to the phase in which it came.
+            // Count the response in the phase in which it arrived.
             self.record(now.saturating_duration_since(started), verdict.as_ref().err());
-            self.follow_phase(now);
+            self.update_phase(now);
             if verdict.is_err() {
                 if self.phase.get() >= Phase::Drain {
                     return;
                 }
-                // It is not known what its keys hold: it goes on with others.
-                model = Model::new(random_id(), shape.payload_bytes).with_reads(shape.reads);
+                // The values of the session's keys are now unknown, so switch to new keys.
+                model = Model::new(random_id(), params.payload_bytes).with_reads(params.reads);
             }
         }
     }
@@ -155,8 +159,8 @@ impl Run {
         }
     }
 
-    /// Measures from the first moment at which this thread saw the phase to that at which it saw the next.
-    fn follow_phase(&self, now: Instant) {
+    /// Adopts the current phase. The window is timed by when this thread observes the phase changes.
+    fn update_phase(&self, now: Instant) {
         let (before, phase) = (self.phase.get(), self.control.phase());
         if before == phase {
             return;
@@ -167,25 +171,30 @@ impl Run {
             let start = self.window_start.get().unwrap_or(now);
             let outcome = &mut *self.outcome.borrow_mut();
             outcome.seconds = now.saturating_duration_since(start).as_secs_f64();
-            let asked = self.asked.borrow();
-            Unanswered::SlowerThanAnswers.record(asked.iter().flatten().copied(), now, &mut outcome.latency);
+            let sent_at = self.sent_at.borrow();
+            Unanswered::SlowerThanAnswers.record(
+                sent_at.iter().flatten().copied(),
+                now,
+                &mut outcome.latency,
+            );
         }
         self.phase.set(phase);
     }
 }
 
-/// Looks for a while before this thread sleeps, as our own generator does for a session that is alone.
-async fn looked_for<F: Future>(future: F, goes_on: impl Fn() -> bool) -> F::Output {
+/// Busy-polls `future` while `should_spin` returns true, then awaits it. Electrode's generator does the same
+/// for a single session.
+async fn busy_poll<F: Future>(future: F, should_spin: impl Fn() -> bool) -> F::Output {
     let mut future = pin!(future);
     loop {
-        // First of all, for that sends the request: a look before it would be on the server's account.
-        let found = std::future::poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await;
-        if let Poll::Ready(output) = found {
+        // The first poll sends the request. Spinning before it would inflate the server's latency.
+        let polled = std::future::poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await;
+        if let Poll::Ready(output) = polled {
             return output;
         }
-        // The runtime asks the sockets, and does not sleep.
+        // This lets the runtime poll its sockets without sleeping.
         tokio::task::yield_now().await;
-        if !goes_on() {
+        if !should_spin() {
             return future.await;
         }
     }
@@ -196,37 +205,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_sent_before_anybody_looks() {
+    fn request_is_sent_before_spinning() {
         let runtime = runtime().unwrap();
         let sent = Cell::new(false);
-        let looks = Cell::new(0);
-        let answer = async {
+        let spins = Cell::new(0);
+        let response = async {
             sent.set(true);
             tokio::task::yield_now().await;
             7
         };
-        let look = || {
+        let spin = || {
             assert!(sent.get());
-            looks.set(looks.get() + 1);
+            spins.set(spins.get() + 1);
             true
         };
-        assert_eq!(runtime.block_on(looked_for(answer, look)), 7);
-        assert_eq!(looks.get(), 1);
-        let never = || unreachable!("what is there already needs no look");
-        assert_eq!(runtime.block_on(looked_for(async { 8 }, never)), 8);
+        assert_eq!(runtime.block_on(busy_poll(response, spin)), 7);
+        assert_eq!(spins.get(), 1);
+        let never = || unreachable!("a ready future needs no spinning");
+        assert_eq!(runtime.block_on(busy_poll(async { 8 }, never)), 8);
     }
 
     #[test]
-    fn a_look_finds_what_comes_and_waits_for_what_is_late() {
+    fn busy_poll_returns_early_and_late_responses() {
         let runtime = runtime().unwrap();
         let (now, later) = (Duration::ZERO, Duration::from_millis(5));
         for time in [now, later] {
-            let answer = async {
+            let response = async {
                 tokio::time::sleep(time).await;
                 7
             };
-            let look = Look::begin();
-            assert_eq!(runtime.block_on(looked_for(answer, || look.goes_on())), 7);
+            let spin = BusyPoll::begin();
+            assert_eq!(runtime.block_on(busy_poll(response, || spin.should_continue())), 7);
         }
     }
 }

@@ -31,7 +31,7 @@ impl Members {
         Ok(members)
     }
 
-    /// An error if one has ended.
+    /// Returns an error if a member has exited.
     pub fn check_alive(&mut self) -> Result<(), ServerError> {
         for (id, process) in self.processes.iter_mut().enumerate() {
             if let Some(status) = process.exited().map_err(ServerError::system("poll a child process"))? {
@@ -41,7 +41,7 @@ impl Members {
         Ok(())
     }
 
-    /// The end of what one has written.
+    /// Returns the end of a member's log.
     pub fn log_tail(&self, id: usize) -> String {
         self.processes[id].log_tail()
     }

@@ -1,16 +1,15 @@
-//! A small process that takes clsact filters off when nobody else can: their owner was killed, or has given up the
-//! capability that it takes.
+//! The guard: a child process that removes clsact filters when their owner has been killed or has dropped CAP_NET_ADMIN.
 //!
-//! A filter belongs to its qdisc, not to a descriptor, so it outlives whoever attached it. The guard is forked when
-//! the first filter of an interface is attached. It keeps CAP_NET_ADMIN and two sockets: one to the kernel's tables,
-//! one to its owner. The owner tells it each filter, and asks it to remove them when endpoints are closed. When the
-//! other end of that socket closes without a word, the owner is gone: the guard removes every filter that it was
-//! told and is still there, the qdisc if it made that and nobody else uses it by now, and ends.
+//! A filter belongs to its qdisc, not to a descriptor, so it outlives the process that attached it. The guard
+//! is forked when an interface gets its first filter. It keeps CAP_NET_ADMIN, a netlink socket and a socket
+//! to its owner. The owner registers each filter, and requests its removal when the endpoint closes. If the
+//! owner's socket closes unexpectedly, the guard removes all registered filters and exits. It also removes
+//! the qdisc if it created it and the qdisc is unused.
 //!
-//! It holds nothing else: no descriptor, no shared mapping, so no program, map or link lives on through it. If the
-//! guard is killed as well, the lease (F2) makes the filters harmless and `elecctl detach` removes them.
+//! The guard has no other descriptors or shared mappings, so it keeps no program, map or link alive. If it is
+//! killed too, the gate lease (F2) makes the filters harmless, and `elecctl detach` removes them.
 
-mod line;
+mod channel;
 mod process;
 
 use std::io;
@@ -18,19 +17,18 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use self::line::Line;
-use self::process::Order;
-use crate::net::{FilterAt, RawTc};
+use self::channel::Channel;
+use self::process::Request;
+use crate::net::{FilterId, RawTc};
 
-/// One interface's guard, as its owner sees it. Dropping it ends the guard in order: the qdisc goes if the guard made
-/// it and nobody uses it.
+/// The owner's handle to an interface's guard. Dropping it stops the guard, which removes its qdisc if that is unused.
 pub(super) struct Guard {
     ifindex: u32,
-    line: Mutex<Line>,
+    channel: Mutex<Channel>,
     pid: libc::pid_t,
-    /// For when the guard is gone; in the interface's namespace.
+    /// A socket in the interface's namespace, for queries and as a fallback if the guard has died.
     tc: Mutex<RawTc>,
-    made_qdisc: AtomicBool,
+    created_qdisc: AtomicBool,
 }
 
 fn from_errno(errno: i32) -> io::Error {
@@ -46,69 +44,68 @@ impl Guard {
     /// has none.
     pub(super) fn start(ifindex: u32) -> io::Result<Self> {
         let tc = RawTc::open().map_err(from_errno)?;
-        let mut its_tc = RawTc::open().map_err(from_errno)?;
-        let [ours, its] = line::pair(line::PATIENCE)?;
-        let pid = fork(its.as_raw_fd(), &mut its_tc, ifindex)?;
-        drop((its, its_tc));
-        let line = Mutex::new(Line::over(ours));
-        let guard = Self { ifindex, line, pid, tc: Mutex::new(tc), made_qdisc: AtomicBool::new(false) };
+        let mut child_tc = RawTc::open().map_err(from_errno)?;
+        let [ours, theirs] = channel::pair(channel::TIMEOUT)?;
+        let pid = fork(theirs.as_raw_fd(), &mut child_tc, ifindex)?;
+        drop((theirs, child_tc));
+        let channel = Mutex::new(Channel::new(ours));
+        let guard = Self { ifindex, channel, pid, tc: Mutex::new(tc), created_qdisc: AtomicBool::new(false) };
         guard.make_qdisc()?;
         Ok(guard)
     }
 
-    /// Gives the interface a clsact qdisc if it has none (any more).
+    /// Creates the interface's clsact qdisc if it is missing.
     pub(super) fn make_qdisc(&self) -> io::Result<()> {
-        if self.order(Order::MAKE_QDISC)? {
-            self.made_qdisc.store(true, Ordering::Relaxed);
+        if self.request(Request::MAKE_QDISC)? {
+            self.created_qdisc.store(true, Ordering::Relaxed);
         }
         Ok(())
     }
 
-    /// Whether a filter is on the interface.
-    pub(super) fn sees(&self, filter: FilterAt) -> io::Result<bool> {
+    pub(super) fn has_filter(&self, filter: FilterId) -> io::Result<bool> {
         locked(&self.tc).has_filter(&filter).map_err(from_errno)
     }
 
-    /// Tells the guard of a filter that was attached.
-    pub(super) fn take(&self, filter: FilterAt) -> io::Result<()> {
-        self.order(Order::take(filter)).map(drop)
+    /// Registers an attached filter with the guard.
+    pub(super) fn register(&self, filter: FilterId) -> io::Result<()> {
+        self.request(Request::register(filter)).map(drop)
     }
 
-    /// Removes a filter, by the guard, or if that is gone by this process as far as it may.
-    pub(super) fn remove(&self, filter: FilterAt) -> io::Result<()> {
-        if self.order(Order::remove(filter)).is_err() {
+    /// Removes a filter through the guard. If that fails, this process tries with its own privileges.
+    pub(super) fn remove(&self, filter: FilterId) -> io::Result<()> {
+        if self.request(Request::remove(filter)).is_err() {
             locked(&self.tc).remove_filter(&filter).map_err(from_errno)?;
         }
         Ok(())
     }
 
-    fn order(&self, order: Order) -> io::Result<bool> {
-        locked(&self.line).ask(order)
+    fn request(&self, request: Request) -> io::Result<bool> {
+        locked(&self.channel).call(request)
     }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        if self.order(Order::END).is_err() {
-            // It is dead, or somebody has stopped it.
+        if self.request(Request::EXIT).is_err() {
+            // The guard is dead or suspended.
             // SAFETY: the id of a child that has not been waited for.
             unsafe { libc::kill(self.pid, libc::SIGKILL) };
-            if self.made_qdisc.load(Ordering::Relaxed) {
-                // Nobody is left to hear of a failure, and what is gone already is none.
+            if self.created_qdisc.load(Ordering::Relaxed) {
+                // `drop` cannot report an error.
                 let _ = locked(&self.tc).remove_qdisc_if_empty(self.ifindex);
             }
         }
-        // SAFETY: the id of a child that nobody else waits for; no status is asked for.
+        // SAFETY: only this call waits for the child, and the status pointer may be null.
         unsafe { libc::waitpid(self.pid, std::ptr::null_mut(), libc::__WALL) };
     }
 }
 
 /// Forks the guard. Returns in the owner only.
-fn fork(link: RawFd, tc: &mut RawTc, ifindex: u32) -> io::Result<libc::pid_t> {
+fn fork(socket: RawFd, tc: &mut RawTc, ifindex: u32) -> io::Result<libc::pid_t> {
     let shared = shared_mappings()?;
-    // SAFETY: sets are initialised before they are read. With all signals blocked no handler of this process runs in
-    // the guard. Without flags the call is that of fork, but for handlers of the C library that prepare it for
-    // allocating, which the guard does not; and nobody who waits for any child is told of this one. In the child
+    // SAFETY: the sets are initialised before use. All signals are blocked, so none of this process's
+    // handlers runs in the guard. `clone` without flags is a fork that skips the atfork handlers, which the
+    // guard does not need because it never allocates. It also hides the child from a plain `wait`.
     // `process::run` never returns.
     unsafe {
         let (mut all, mut before): (libc::sigset_t, libc::sigset_t) = std::mem::zeroed();
@@ -116,16 +113,15 @@ fn fork(link: RawFd, tc: &mut RawTc, ifindex: u32) -> io::Result<libc::pid_t> {
         libc::pthread_sigmask(libc::SIG_SETMASK, &raw const all, &raw mut before);
         let pid = libc::syscall(libc::SYS_clone, 0usize, 0usize, 0usize, 0usize, 0usize);
         if pid == 0 {
-            process::run(link, tc, ifindex, &shared);
+            process::run(socket, tc, ifindex, &shared);
         }
-        let failed = io::Error::last_os_error();
+        let error = io::Error::last_os_error();
         libc::pthread_sigmask(libc::SIG_SETMASK, &raw const before, std::ptr::null_mut());
-        if pid < 0 { Err(failed) } else { Ok(pid as libc::pid_t) }
+        if pid < 0 { Err(error) } else { Ok(pid as libc::pid_t) }
     }
 }
 
-/// Start and length of everything that this process has mapped and that a child would share with it: the maps of BPF
-/// programs live for as long as anybody has them mapped.
+/// Returns the start and length of each shared mapping. The guard unmaps them, because a mapping keeps its BPF map alive.
 fn shared_mappings() -> io::Result<Vec<(usize, usize)>> {
     Ok(parse_shared(&std::fs::read_to_string("/proc/self/maps")?))
 }
@@ -145,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shared_mappings_are_told_from_private_ones() {
+    fn only_shared_mappings_are_listed() {
         let maps = "55d0-55d8 r-xp 00000000 fe:01 42   /usr/bin/replica\n\
                     7f0000001000-7f0000003000 rw-s 00000000 00:0e 1055   anon_inode:bpf-map\n\
                     7ffd0000-7ffd1000 rw-p 00000000 00:00 0   [stack]\n";

@@ -1,4 +1,4 @@
-//! What an endpoint asks of the kernel: each call as accesses to the programs' memory.
+//! The eBPF implementation of [`FastPath`], in terms of accesses to the shared maps.
 
 use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
@@ -9,7 +9,9 @@ use super::hooks::Hooks;
 use super::{Ebpf, LEASE_EXPIRY_NS, LEASE_NS, sum_counters};
 use crate::abi::Verdict;
 use crate::auth::Keys;
-use crate::backend::{Answering, FastPath, Heard, Logged, Opening, Reattached, RoundSlot, Wake, shared};
+use crate::backend::{
+    CacheTable, FastPath, LeaderProgress, Logged, Opening, Reattached, RoundSlot, Wake, shared,
+};
 use crate::config::Hook;
 use crate::error::Result;
 use crate::net::{Interface, Watcher};
@@ -39,9 +41,9 @@ impl FastPath for Ebpf {
         assert_eq!(frozen.state, GateState::Frozen, "the gate is opened only after a freeze (U6)");
         self.wait_for_writers()?;
         if opening.epoch < frozen.epoch {
-            // The epoch wrapped: nothing that still runs may carry a number that comes again.
-            self.grace.period()?;
-            self.slots.forget_epochs();
+            // The epoch wrapped. No running program or old slot may hold an epoch that is about to be reused.
+            self.grace.wait()?;
+            self.slots.reset_epochs();
         }
         self.renew_lease();
         shared::open(self, frozen, opening);
@@ -94,16 +96,19 @@ impl FastPath for Ebpf {
         self.control.last_leader_ns().load(Ordering::Relaxed)
     }
 
-    fn heard(&self, epoch: Epoch) -> Heard {
+    fn leader_progress(&self, epoch: Epoch) -> LeaderProgress {
         let of_epoch = |word: &AtomicU64| words::op_in_epoch(word.load(Ordering::Acquire), epoch);
-        Heard { op: of_epoch(self.control.heard_op()), count: of_epoch(self.control.heard_count()).0 }
+        LeaderProgress {
+            op: of_epoch(self.control.heard_op()),
+            count: of_epoch(self.control.heard_count()).0,
+        }
     }
 
-    fn restart_count(&mut self, epoch: Epoch, count: u64) {
+    fn reset_commit_seq(&mut self, epoch: Epoch, count: u64) {
         self.control.heard_count().store(words::tagged(epoch, OpNumber(count)), Ordering::Release);
     }
 
-    fn earlier_life_ends_ns(&self) -> u64 {
+    fn orphan_expiry_ns(&self) -> u64 {
         // Links end with their process; a filter on a clsact qdisc stays until its lease is over.
         if self.leased { self.opened_ns + LEASE_EXPIRY_NS } else { self.opened_ns }
     }
@@ -116,7 +121,7 @@ impl FastPath for Ebpf {
         self.members.resize(self.members.len().max(member.index() + 1), to);
         self.members[member.index()] = to;
         self.config.write_member(&self.config_of(View(0), ReplicaId(0)), member.index());
-        // Copies for it would go to the neighbour that it had.
+        // The cached next hop belongs to the old address.
         self.control.next_hop(member.index()).store(0, Ordering::Release);
         if let Some(watcher) = self.watcher.as_ref().filter(|_| self.broadcast) {
             watcher.move_peer(member.index(), to);
@@ -126,19 +131,18 @@ impl FastPath for Ebpf {
     fn set_keys(&mut self, keys: &Keys) -> Result<()> {
         let changed: Vec<_> = (0..2).filter(|slot| self.key(*slot) != keys.in_slot(*slot)).collect();
         changed.iter().for_each(|slot| self.key_slots.invalidate(*slot));
-        // A program that has seen the key valid reads it until it has run out; half of one and half of another
-        // would be a key that nobody gave. Which key sends is not the programs' business.
-        let waited = if changed.is_empty() { Ok(()) } else { self.grace.period() };
+        // A running program may still read the old key, and must not see a mix of two keys.
+        let waited = if changed.is_empty() { Ok(()) } else { self.grace.wait() };
         if waited.is_ok() {
             self.keys = Some(keys.clone());
         }
-        // As it was if the wait failed.
+        // If the wait failed, this restores the old keys.
         changed.iter().for_each(|slot| self.key_slots.write(*slot, self.key(*slot)));
         waited
     }
 
-    fn carrier(&self) -> Option<SocketAddr> {
-        self.broadcast.then_some(self.carrier)
+    fn template_addr(&self) -> Option<SocketAddr> {
+        self.broadcast.then_some(self.template_addr)
     }
 
     fn reached(&self, targets: ReplicaSet) -> ReplicaSet {
@@ -148,7 +152,7 @@ impl FastPath for Ebpf {
         targets.iter().filter(|p| self.control.next_hop(p.index()).load(Ordering::Relaxed) != 0).collect()
     }
 
-    fn carriers_met(&self) -> Option<u64> {
+    fn templates_seen(&self) -> Option<u64> {
         self.broadcast.then(|| self.control.carriers().load(Ordering::Relaxed))
     }
 
@@ -161,9 +165,8 @@ impl FastPath for Ebpf {
     }
 
     fn arm(&mut self, wake: Wake) {
-        // What rang before is looked for by the caller; left in the ring it would wake for ever. The ring is
-        // mapped: no system call.
-        let _ = self.bell.consume_raw();
+        // Old records would keep the descriptor readable, and the caller polls again anyway. This needs no system call.
+        let _ = self.doorbell.consume_raw();
         shared::arm(self, wake);
         self.armed = wake != Wake::default();
     }
@@ -172,34 +175,34 @@ impl FastPath for Ebpf {
         if self.armed {
             self.arm(Wake::default());
         }
-        // A program may have taken the bell before it was disarmed and ring only now.
-        let _ = self.bell.consume_raw();
+        // A program may have claimed the doorbell before it was disarmed, and rung it since.
+        let _ = self.doorbell.consume_raw();
     }
 
     fn bell(&self) -> Option<BorrowedFd<'_>> {
         // SAFETY: the ring buffer's epoll descriptor lives as long as self.
-        Some(unsafe { BorrowedFd::borrow_raw(self.bell.epoll_fd()) })
+        Some(unsafe { BorrowedFd::borrow_raw(self.doorbell.epoll_fd()) })
     }
 
-    fn time_of_programs(&self) -> (u64, u64) {
-        self.hooks.as_ref().map_or((0, 0), Hooks::time_of_programs)
+    fn run_stats(&self) -> (u64, u64) {
+        self.hooks.as_ref().map_or((0, 0), Hooks::run_stats)
     }
 
-    fn attach_again(&mut self, find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
-        let again = self.hooks.as_mut()?.attach_again(find)?;
-        if let (Some(interface), Some(watcher)) = (&again.to, &self.watcher) {
+    fn reattach(&mut self, find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
+        let reattached = self.hooks.as_mut()?.reattach(find)?;
+        if let (Some(interface), Some(watcher)) = (&reattached.to, &self.watcher) {
             watcher.follow_interface(interface.index);
         }
-        Some(again)
+        Some(reattached)
     }
 
-    fn mistakes_vlans(&self) -> bool {
+    fn accepts_foreign_vlans(&self) -> bool {
         let is_at_xdp = self.hooks.as_ref().is_some_and(|hooks| hooks.hook != Hook::Tc);
-        is_at_xdp && self.watcher.as_ref().is_some_and(Watcher::carries_vlans)
+        is_at_xdp && self.watcher.as_ref().is_some_and(Watcher::has_vlans)
     }
 
-    fn answering(&mut self) -> Option<&mut dyn Answering> {
-        self.answers.as_mut().map(|answers| answers as &mut dyn Answering)
+    fn read_cache(&mut self) -> Option<&mut dyn CacheTable> {
+        self.read_cache.as_mut().map(|cache| cache as &mut dyn CacheTable)
     }
 
     fn verdicts(&self) -> Result<Vec<(Verdict, u64)>> {

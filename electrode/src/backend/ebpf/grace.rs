@@ -1,4 +1,4 @@
-//! Waiting until every kernel program that runs now has run out (U1).
+//! RCU grace periods: waiting until all running kernel programs have finished (U1).
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -6,8 +6,8 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use crate::error::{Error, Result};
 use crate::libbpf::{check, owned_fd};
 
-/// Two maps, made when the endpoint is opened: making maps takes a capability, updating them does not.
-pub(super) struct Grace {
+/// A map of maps and its element. They are created early, because only creating them needs a capability.
+pub(super) struct GracePeriod {
     inner: OwnedFd,
     outer: OwnedFd,
 }
@@ -22,7 +22,7 @@ fn create(kind: u32, inner: Option<&OwnedFd>) -> io::Result<OwnedFd> {
     unsafe { owned_fd(libbpf_sys::bpf_map_create(kind, c"elec_grace".as_ptr(), 4, 4, 1, &raw const opts)) }
 }
 
-impl Grace {
+impl GracePeriod {
     pub(super) fn new() -> Result<Self> {
         let make = || -> io::Result<Self> {
             let inner = create(libbpf_sys::BPF_MAP_TYPE_ARRAY, None)?;
@@ -32,9 +32,9 @@ impl Grace {
         make().map_err(Error::io("creating the BPF maps for the grace period"))
     }
 
-    /// Returns after one grace period. An update of a map of maps waits for one, so that no program still sees
-    /// the map that was replaced; membarrier does not do on every machine (kernel-facts).
-    pub(super) fn period(&self) -> Result<()> {
+    /// Waits for one grace period, as a side effect of updating a map of maps. `membarrier` does not work on
+    /// every machine (see `paper-notes/kernel-facts.md`).
+    pub(super) fn wait(&self) -> Result<()> {
         let (key, value) = (0u32, self.inner.as_raw_fd());
         // SAFETY: key and value have the sizes that the map was made with.
         let result = unsafe {

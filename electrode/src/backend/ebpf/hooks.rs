@@ -1,4 +1,4 @@
-//! Where an endpoint's programs are: attached, looked after, attached again.
+//! Attaching and reattaching an endpoint's programs.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
@@ -8,9 +8,9 @@ use crate::config::{Hook, TcMechanism};
 use crate::error::Result;
 use crate::net::{Direction, Interface};
 
-/// The programs on their interface; dropping this takes them off.
+/// The attached programs. Dropping this detaches them.
 pub(super) struct Hooks {
-    // Dropped first: the ingress filter, which came first, takes the empty clsact qdisc along.
+    // Dropped first, so that detaching the ingress filter can remove the then empty clsact qdisc.
     egress: Option<Attached>,
     ingress: Option<Attached>,
     interface: Interface,
@@ -18,7 +18,7 @@ pub(super) struct Hooks {
     /// The ingress hook; never `Auto`.
     pub(super) hook: Hook,
     rx: OwnedFd,
-    /// Makes the copies, if the kernel does.
+    /// The egress program, if broadcasts are offloaded.
     tx: Option<OwnedFd>,
 }
 
@@ -48,8 +48,8 @@ impl Hooks {
         self.egress.as_ref().map(|_| self.interface.index)
     }
 
-    /// What the programs took so far: runs and nanoseconds. The kernel counts while `kernel.bpf_stats_enabled` is 1.
-    pub(super) fn time_of_programs(&self) -> (u64, u64) {
+    /// Returns the programs' run count and run time in nanoseconds. The kernel counts while `kernel.bpf_stats_enabled` is 1.
+    pub(super) fn run_stats(&self) -> (u64, u64) {
         let mut total = (0, 0);
         for program in [&self.rx].into_iter().chain(&self.tx) {
             let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", program.as_raw_fd()));
@@ -63,33 +63,34 @@ impl Hooks {
         total
     }
 
-    /// Attaches again what is gone, or is where the address was. A link needs no privileges for that, for the programs are loaded; a
-    /// filter does.
-    pub(super) fn attach_again(&mut self, find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
-        let is_gone = |attached: &Option<Attached>| attached.as_ref().is_none_or(Attached::is_gone);
-        let mut gone = [is_gone(&self.ingress), self.tx.is_some() && is_gone(&self.egress)];
+    /// Reattaches the programs if they were detached or the address moved to another interface. This works
+    /// only with links, because a clsact filter needs privileges.
+    pub(super) fn reattach(&mut self, find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
+        let is_gone = |attached: &Option<Attached>| attached.as_ref().is_none_or(Attached::is_detached);
+        let mut detached = [is_gone(&self.ingress), self.tx.is_some() && is_gone(&self.egress)];
         let name = &self.interface.name;
-        let reason = if gone == [false; 2] {
-            let now = find().ok().filter(|now| now.index != self.interface.index)?;
-            gone = [true, self.tx.is_some()];
-            format!("this replica's address moved to {} from {name}", now.name)
+        let reason = if detached == [false; 2] {
+            let current = find().ok().filter(|current| current.index != self.interface.index)?;
+            detached = [true, self.tx.is_some()];
+            format!("this replica's address moved to {} from {name}", current.name)
         } else if !self.interface.exists() {
             format!("{name} was removed or re-created, which detached the eBPF programs")
         } else {
             format!("another process detached the eBPF programs from {name}")
         };
-        let later = |why: &str| format!("{reason}; restart this replica to reattach the programs{why}");
+        let restart_hint =
+            |detail: &str| format!("{reason}; restart this replica to reattach the programs{detail}");
         if self.tc == TcMechanism::Clsact {
-            return Some(Reattached { reason: later(""), to: None });
+            return Some(Reattached { reason: restart_hint(""), to: None });
         }
         // An interface that was removed may come back.
         let interface = find().ok()?;
-        Some(match self.attach_to(interface, gone) {
+        Some(match self.attach_to(interface, detached) {
             Ok(()) => Reattached {
                 reason: format!("{reason}; the programs were reattached"),
                 to: Some(self.interface.clone()),
             },
-            Err(error) => Reattached { reason: later(&format!(" ({error})")), to: None },
+            Err(error) => Reattached { reason: restart_hint(&format!(" ({error})")), to: None },
         })
     }
 

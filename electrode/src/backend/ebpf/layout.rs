@@ -1,11 +1,11 @@
-//! Compares `abi.rs` with the C headers when the crate is compiled: a difference does not build.
+//! Compile-time checks that `abi.rs` matches the C headers.
 
 use std::mem::offset_of;
 
 use electrode_bpf::types as c;
 
 use crate::abi::{self, Header, Kind, Verdict};
-use crate::answers;
+use crate::read_cache;
 use crate::words::GateState;
 
 macro_rules! same_offsets {
@@ -96,10 +96,11 @@ same_verdicts! {
     TxTail = ELEC_TX_TAIL,
 }
 
-/// Words of an answer's place: question, then answer.
-pub(super) const ANSWER_WORDS: usize = 1 + (answers::QUESTION_BYTES_MAX + answers::ANSWER_BYTES_MAX) / 8;
-const _: () = assert!(size_of::<c::elec_answer>() == offset_of!(c::elec_answer, words) + 8 * ANSWER_WORDS);
+/// Words in a read cache entry, for the query and the response.
+pub(super) const CACHE_ENTRY_WORDS: usize =
+    1 + (read_cache::QUERY_BYTES_MAX + read_cache::RESPONSE_BYTES_MAX) / 8;
+const _: () =
+    assert!(size_of::<c::elec_answer>() == offset_of!(c::elec_answer, words) + 8 * CACHE_ENTRY_WORDS);
 
-/// Sizes as the programs see them.
 pub(super) const SLOT_HEADER_BYTES: usize = size_of::<c::elec_slot_hdr>();
 const _: () = assert!(SLOT_HEADER_BYTES == abi::SLOT_HEADER_BYTES);

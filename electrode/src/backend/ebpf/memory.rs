@@ -1,7 +1,7 @@
 //! The maps that kernel programs and this process share, mapped into memory.
 //!
-//! Words that both sides touch are read and written as atomics (`paper-notes/kernel-facts.md`, "Memory that both sides use"). Everything else
-//! in these pages has one writer at a time, by the rule that stands at its method.
+//! Words that both sides access are atomics (see `paper-notes/kernel-facts.md`). All other data has one
+//! writer at a time, by the rule that its method documents.
 
 use std::io;
 use std::mem::offset_of;
@@ -19,7 +19,7 @@ use libbpf_rs::{MapCore, MapHandle};
 
 use super::layout::SLOT_HEADER_BYTES;
 use crate::auth::{Cipher, Key};
-use crate::backend::shared::{At, Slot};
+use crate::backend::shared::{Slot, WordId};
 use crate::backend::{Logged, RoundSlot};
 use crate::error::{Error, Result};
 use crate::types::{Epoch, OpNumber, View};
@@ -61,7 +61,7 @@ impl Mapping {
         }
         let base = NonNull::new(base.cast()).expect("mmap never returns null without MAP_FIXED");
         let mapping = Self { base, bytes, stride, len, map };
-        // A child that the caller forks is to share neither gate nor log with it, nor to keep the map alive.
+        // A forked child must neither share the gate and log nor keep the map alive.
         // SAFETY: the range that was just mapped; nothing of it changes in this process.
         if unsafe { libc::madvise(mapping.base.as_ptr().cast(), mapping.bytes, libc::MADV_DONTFORK) } != 0 {
             return Err(Error::io("madvise of a BPF map")(io::Error::last_os_error()));
@@ -75,7 +75,6 @@ impl Mapping {
         unsafe { self.base.as_ptr().add(index as usize * self.stride) }
     }
 
-    /// Gives the map a name on a BPF file system, which keeps it.
     fn pin(&self, path: &Path) -> libbpf_rs::Result<()> {
         MapHandle::try_from(&self.map)?.pin(path)
     }
@@ -131,20 +130,20 @@ impl Control {
         self.0.element(0).cast()
     }
 
-    /// Every word but those of rounds, which are elsewhere.
-    pub(super) fn word(&self, at: At) -> &AtomicU64 {
-        match at {
-            At::Gate => self.gate(),
-            At::Released => self.released(),
-            At::Durable => self.durable(),
-            At::Commit => self.commit(),
-            At::HeardOp => self.heard_op(),
-            At::HeardCount => self.heard_count(),
-            At::RingAtOp => self.ring_at_op(),
-            At::RingAtCommit => self.ring_at_commit(),
-            At::RingOnQuorum => self.ring_on_quorum(),
-            At::Acked(peer) => self.acked(peer.index()),
-            At::Vote(op) => unreachable!("the vote word of op {op} is in its round"),
+    /// Returns any shared word except a vote word, which is in [`Rounds`].
+    pub(super) fn word(&self, id: WordId) -> &AtomicU64 {
+        match id {
+            WordId::Gate => self.gate(),
+            WordId::Released => self.released(),
+            WordId::Durable => self.durable(),
+            WordId::Commit => self.commit(),
+            WordId::LeaderOp => self.heard_op(),
+            WordId::LeaderSeq => self.heard_count(),
+            WordId::RingAtOp => self.ring_at_op(),
+            WordId::RingAtCommit => self.ring_at_commit(),
+            WordId::RingOnQuorum => self.ring_on_quorum(),
+            WordId::Acked(peer) => self.acked(peer.index()),
+            WordId::Vote(op) => unreachable!("the vote word of op {op} is in its round"),
         }
     }
 
@@ -160,44 +159,44 @@ impl Control {
         durable;
         /// Time until which the gate may be used (F2).
         lease_ns;
-        /// `{valid:16, mac:48}`: what a frame for us is addressed to.
+        /// The interface's MAC address: `{valid:16, mac:48}`.
         own_mac;
         ring_at_op;
         ring_at_commit;
         ring_on_quorum;
         /// Tagged: highest commit number seen (F10).
         commit;
-        /// Time of the last packet of the leader that said something new (U9).
+        /// Time of the leader's last packet that was not a duplicate (U9).
         last_leader_ns;
-        /// Tagged: highest op that it has prepared (U9).
+        /// Tagged: highest op in the leader's Prepares (U9).
         heard_op;
-        /// Tagged: highest count of its Commits (U9).
+        /// Tagged: highest sequence number in the leader's Commits (U9).
         heard_count;
-        /// Carriers that met the broadcast program.
+        /// Number of broadcast templates that reached the egress program.
         carriers;
-        /// Until when questions may be answered (L14).
+        /// Time until which the read cache may respond (L14).
         answer_until_ns;
-        /// Answers are to leave through the stack (L14).
+        /// The host has IPsec policies, so responses must go through the stack (L14).
         protects;
-        /// Time that a KiB of long messages takes to leave.
+        /// Pacing interval per KiB of long messages.
         pace_kib_ns;
-        /// Some were (L14).
+        /// The read cache had a hit since user space cleared this word (L14).
         answered;
         /// The programs' clock in tests.
         virtual_now_ns;
     }
 
     peer_words! {
-        /// Tagged cumulative maximum (L2).
+        /// Tagged: match index (L2).
         acked;
-        /// Whose acks count (L2).
+        /// The incarnation whose acks count (L2).
         incarnation;
         /// `{valid:16, mac:48}`.
         next_hop;
     }
 }
 
-/// `elec_config`: but for members' addresses written only while the gate is frozen (F0).
+/// `elec_config`. Except for member addresses, it is written only while the gate is frozen (F0).
 pub(super) struct Config(Mapping);
 
 impl Config {
@@ -205,14 +204,13 @@ impl Config {
         Mapping::new(map).map(Self)
     }
 
-    /// Writes view, leader and members. The caller holds the gate frozen; a program that is still running
-    /// under the old word fails its compare-and-swap, for the opening that follows has a new epoch.
+    /// Writes the view, leader and members. The gate must be frozen. A program that loaded the old gate word
+    /// fails its CAS, because the gate reopens with a new epoch.
     pub(super) fn write(&self, config: &elec_config) {
         self.write_words(config, 0..size_of::<elec_config>() / 4);
     }
 
-    /// Writes one member's address, also while programs run: one that reads half of it takes a packet for a stranger's, or sends a
-    /// copy to nobody.
+    /// Writes one member's address, even while programs run. A torn read only loses a packet.
     pub(super) fn write_member(&self, config: &elec_config, member: usize) {
         const MEMBER_WORDS: usize = size_of::<elec_member>() / 4;
         let from = offset_of!(elec_config, members) / 4 + member * MEMBER_WORDS;
@@ -238,7 +236,7 @@ impl KeySlots {
         Mapping::new(map).map(Self)
     }
 
-    /// The words of one key: whether it is valid, the secret, the number.
+    /// Returns the words of one key: the valid flag, the two halves of the secret and the ID.
     fn words(&self, slot: usize) -> [&AtomicU64; 4] {
         assert!(slot < 2);
         let keys: *mut elec_keys = self.0.element(0).cast();
@@ -259,25 +257,24 @@ impl KeySlots {
         self.0.pin(path)
     }
 
-    /// The cipher of the key in a slot, unless that is wiped.
+    /// Returns the cipher for a slot's key, or `None` if the key was wiped.
     pub(super) fn cipher(&self, slot: usize) -> Option<Cipher> {
         let [_, k0, k1, id] = self.words(slot).map(|word| word.load(Ordering::Acquire));
         let key = Key::new(id as u32, (u128::from(k1) << 64 | u128::from(k0)).to_le_bytes()).ok()?;
         Some(Cipher::new(&key))
     }
 
-    /// No program takes the key from now on; those that run may still have it.
+    /// Hides the key from new program runs. Running programs may still use it.
     pub(super) fn invalidate(&self, slot: usize) {
         self.words(slot)[0].store(0, Ordering::SeqCst);
     }
 
-    /// Leaves nothing of a key.
     pub(super) fn wipe(&self, slot: usize) {
         self.invalidate(slot);
         self.write(slot, None);
     }
 
-    /// Writes a key and publishes it, or wipes its place. It is invalid, and nobody reads it any more.
+    /// Writes and publishes a key, or zeroes the slot. The slot must be invalid and have no readers.
     pub(super) fn write(&self, slot: usize, key: Option<&Key>) {
         let [valid, k0, k1, id] = self.words(slot);
         let [first, second] = key.map(Key::words).unwrap_or_default();
@@ -300,20 +297,19 @@ impl Rounds {
         self.0.element((op & u64::from(self.0.len - 1)) as u32).cast()
     }
 
-    /// The round's vote word.
     pub(super) fn vote(&self, op: u64) -> &AtomicU64 {
         // SAFETY: aligned, inside the mapping, accessed as an atomic only.
         unsafe { AtomicU64::from_ptr(&raw mut (*self.slot(op)).vote) }
     }
 
-    /// Peers whose copy did not leave (L7).
+    /// Returns the mask of peers whose copy could not be sent (L7).
     pub(super) fn missed(&self, op: u64) -> &AtomicU32 {
         // SAFETY: as above.
         unsafe { AtomicU32::from_ptr(&raw mut (*self.slot(op)).missed) }
     }
 
-    /// What stands behind the vote word, which is invalid (L1).
-    pub(super) fn describe(&self, round: &RoundSlot) {
+    /// Writes the round's other fields. Its vote word must be invalid (L1).
+    pub(super) fn write_fields(&self, round: &RoundSlot) {
         let slot = self.slot(round.op.0);
         // SAFETY: the vote word is invalid, so the programs read these fields only to find that their swap
         // fails; each is written as one aligned word.
@@ -344,23 +340,21 @@ impl Slots {
         self.0.pin(path)
     }
 
-    /// Makes every slot older than any epoch, for when epochs wrap. No program writes: the gate is frozen and
-    /// a grace period over.
-    pub(super) fn forget_epochs(&self) {
+    /// Resets every slot's epoch when the epoch wraps. The gate must have been frozen for a grace period.
+    pub(super) fn reset_epochs(&self) {
         for i in 0..self.0.len {
             // SAFETY: an element starts with a slot header; nobody writes it now.
             unsafe { (&raw mut (*self.0.element(i).cast::<SlotHeader>()).epoch).write_volatile(0) };
         }
     }
 
-    /// The slot of `op`, which the caller has seen published: op <= the tail of an acquired gate word and
-    /// not released, so no program writes it (F6).
+    /// Reads the slot of `op`. The op must be published and not yet released, so that no program writes the slot (F6).
     pub(super) fn read(&self, op: u64) -> Slot<'_> {
         let element = self.0.element((op & u64::from(self.0.len - 1)) as u32);
         // SAFETY: the element starts with a slot header; published slots are not written (see above).
         let header = unsafe { ptr::read(element.cast::<SlotHeader>()) };
-        let room = self.0.stride - SLOT_HEADER_BYTES;
-        let bytes = (header.payload_bytes as usize).min(room);
+        let capacity = self.0.stride - SLOT_HEADER_BYTES;
+        let bytes = (header.payload_bytes as usize).min(capacity);
         // SAFETY: within the element, and not written while it is published and unreleased; the borrow of
         // self keeps the mapping.
         let payload = unsafe { std::slice::from_raw_parts(element.add(SLOT_HEADER_BYTES), bytes) };

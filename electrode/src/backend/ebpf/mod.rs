@@ -1,14 +1,14 @@
-//! The fast path in the kernel: the user-space side of gate, log and rounds.
+//! The eBPF backend: the user-space side of the gate, the kernel log and the rounds.
 
-mod answers;
-mod earlier;
 mod fast_path;
 mod grace;
 mod hooks;
-pub(crate) mod kept;
 mod layout;
 mod memory;
 pub(crate) mod object;
+mod orphans;
+pub(crate) mod pinned_log;
+mod read_cache;
 #[cfg(feature = "simulation")]
 pub(crate) mod test_run;
 
@@ -21,34 +21,34 @@ use std::time::{Duration, Instant};
 use electrode_bpf::types::{elec_config, elec_counters, elec_params};
 use libbpf_rs::{MapCore, MapFlags, MapHandle, RingBuffer, RingBufferBuilder};
 
-pub(crate) use self::earlier::earlier_filters_end_ns;
-use self::grace::Grace;
+use self::grace::GracePeriod;
 use self::hooks::Hooks;
 use self::memory::{Config, Control, KeySlots, Rounds, Slots};
 use self::object::{Maps, Object, address_bytes};
-use super::shared::{self, At, Log, Memory, Slot};
+pub(crate) use self::orphans::orphaned_filters_expiry_ns;
+use super::shared::{self, Log, Memory, Slot, WordId};
 use super::{FastPath, RoundSlot};
 use crate::abi::Verdict;
 use crate::auth::{Key, Keys};
 use crate::config::{Acks, EndpointConfig, Hook, TcMechanism};
 use crate::error::{Error, Result};
-use crate::net::{CARRIER_V4, Interface, NextHops, Watcher};
+use crate::net::{Interface, NextHops, TEMPLATE_ADDR_V4, Watcher};
 use crate::types::{OpNumber, ReplicaId, View};
 use crate::words::GateWord;
 
-/// As [`CARRIER_V4`].
-const CARRIER_V6: Ipv6Addr = Ipv6Addr::new(0xff12, 0, 0, 0, 0, 0, 0x454c, 0x4342);
+/// The IPv6 counterpart of [`TEMPLATE_ADDR_V4`].
+const TEMPLATE_V6: Ipv6Addr = Ipv6Addr::new(0xff12, 0, 0, 0, 0, 0, 0x454c, 0x4342);
 
-/// How long a program may hold the log before a grace period is waited for (U1).
-const BUSY_PATIENCE: Duration = Duration::from_millis(1);
-/// How long the gate stays usable without being renewed, where programs can outlive us (F2).
+/// How long to wait for the busy bit before falling back to a grace period (U1).
+const BUSY_TIMEOUT: Duration = Duration::from_millis(1);
+/// Duration of the gate lease, for programs that can outlive the process (F2).
 const LEASE_NS: u64 = 500_000_000;
 /// Time from the last renewal until the programs, which read the coarse clock, see the lease as expired.
 const LEASE_EXPIRY_NS: u64 = LEASE_NS + crate::clock::COARSE_LAG_NS;
 
-/// The carrier's address for an endpoint's family.
-pub(crate) fn carrier_address(own: SocketAddr) -> SocketAddr {
-    let ip: IpAddr = if own.is_ipv4() { CARRIER_V4.into() } else { CARRIER_V6.into() };
+/// Returns the destination of an endpoint's broadcast templates.
+pub(crate) fn template_address(own: SocketAddr) -> SocketAddr {
+    let ip: IpAddr = if own.is_ipv4() { TEMPLATE_ADDR_V4.into() } else { TEMPLATE_V6.into() };
     SocketAddr::new(ip, own.port())
 }
 
@@ -63,51 +63,49 @@ impl NextHops for HopWords {
         self.0.own_mac().store(word, Ordering::Release);
     }
 
-    fn set_protects(&self, protects: bool) {
-        self.0.protects().store(protects.into(), Ordering::Release);
+    fn set_ipsec_active(&self, has_ipsec: bool) {
+        self.0.protects().store(has_ipsec.into(), Ordering::Release);
     }
 }
 
-/// Programs, maps and hooks of one endpoint; all go away with it.
+/// The programs, maps and hooks of one endpoint.
 pub(crate) struct Ebpf {
-    // Hooks first: the programs leave before their maps.
+    // Declared first, so that the programs are detached before the maps are dropped.
     /// None in a simulation.
     hooks: Option<Hooks>,
     watcher: Option<Watcher>,
     control: Arc<Control>,
     config: Config,
     key_slots: KeySlots,
-    /// What is in them.
+    /// A copy of the keys in `key_slots`.
     keys: Option<Keys>,
     rounds: Rounds,
     slots: Slots,
     counters: MapHandle,
-    grace: Grace,
-    bell: RingBuffer<'static>,
+    grace: GracePeriod,
+    doorbell: RingBuffer<'static>,
     members: Vec<SocketAddr>,
-    carrier: SocketAddr,
+    template_addr: SocketAddr,
     broadcast: bool,
     fast_ack: bool,
     leased: bool,
     opened_ns: u64,
     armed: bool,
-    /// None where the kernel answers no questions.
-    answers: Option<answers::Table>,
-    /// The log has a name under which it outlives the process.
-    pinned: Option<kept::Pinned>,
+    /// `None` if the read cache is disabled.
+    read_cache: Option<read_cache::CacheMaps>,
+    pinned: Option<pinned_log::Pinned>,
 }
 
 impl Drop for Ebpf {
     fn drop(&mut self) {
-        // Without hooks this is the process of a simulation, and it dies as one that is killed: its programs may
-        // outlive it, and its keys with them.
+        // A simulated process has no hooks. It behaves as if killed, so its programs keep their keys.
         if self.hooks.take().is_some() && !self.leaves_unreleased_ops() {
             (0..2).for_each(|slot| self.key_slots.wipe(slot));
         }
     }
 }
 
-/// An endpoint's constants, with which its programs are loaded.
+/// Returns the load-time constants of an endpoint's programs.
 pub(crate) fn params(
     config: &EndpointConfig,
     ifindex: u32,
@@ -127,7 +125,7 @@ pub(crate) fn params(
         ifindex,
         port_be: own.port().to_be(),
         slf: config.me.0,
-        // Those that are not there yet have neither address nor incarnation, so nothing counts in their name (F4).
+        // Future members have no address or incarnation yet, so their packets are rejected (F4).
         members: if config.may_grow { crate::abi::MEMBERS_MAX } else { config.members.len() } as u8,
         ipv6: own.is_ipv6().into(),
         offload_broadcast: config.offloads.broadcast.into(),
@@ -139,7 +137,7 @@ pub(crate) fn params(
         authenticated: config.keys.is_some().into(),
         answers: config.answers,
         addr: address_bytes(&own),
-        carrier_addr: address_bytes(&carrier_address(own)),
+        carrier_addr: address_bytes(&template_address(own)),
         ..Default::default()
     }
 }
@@ -156,12 +154,12 @@ impl Ebpf {
     ) -> Result<Self> {
         let leased = tc == TcMechanism::Clsact;
         let mut params = params(config, interface.index, socket_cookie, payload_bytes_max, leased);
-        // Programs that outlive this process could answer while its next life helps somebody else to lead; and in a time namespace
-        // they take a time for another one.
+        // Orphaned programs could serve reads while the next incarnation votes for another leader. In a time
+        // namespace, the programs' clock differs from this process's.
         if leased || crate::clock::is_boot_shifted() {
             params.answers = 0;
         }
-        // A number that nobody can know.
+        // A secret seed keeps clients from crafting hash collisions.
         params.answer_seed = RandomState::new().build_hasher().finish();
         let Object { tx, rx_tc, rx_xdp, maps } = Object::load(&params)?;
         let mut ebpf = Self::with_maps(config, maps, &params, crate::clock::monotonic_ns())?;
@@ -177,28 +175,28 @@ impl Ebpf {
         Ok(ebpf)
     }
 
-    /// The user-space side of loaded programs that are on no hook.
+    /// Creates the backend for programs that are loaded but not attached.
     fn with_maps(config: &EndpointConfig, maps: Maps, params: &elec_params, opened_ns: u64) -> Result<Self> {
         let control = Arc::new(Control::new(maps.control)?);
         let now_ns = match params.virtual_clock {
             0 => |_: &Control| crate::clock::boot_ns(),
             _ => |control: &Control| control.virtual_now_ns().load(Ordering::Relaxed),
         };
-        let answers = (params.answers > 0).then(|| {
-            answers::Table::new(
-                [maps.answers, maps.callers],
+        let read_cache = (params.answers > 0).then(|| {
+            read_cache::CacheMaps::new(
+                [maps.cache_entries, maps.cache_clients],
                 Arc::clone(&control),
                 params.answer_seed,
                 now_ns,
             )
         });
-        let mut bell = RingBufferBuilder::new();
-        bell.add(&maps.bell, |_| 0).map_err(|e| Error::Kernel {
+        let mut doorbell = RingBufferBuilder::new();
+        doorbell.add(&maps.doorbell, |_| 0).map_err(|e| Error::Kernel {
             what: "map the doorbell".into(),
             reason: e.to_string(),
             hint: "`elecctl doctor` shows what this kernel supports".into(),
         })?;
-        let bell = bell.build().map_err(|e| Error::Kernel {
+        let doorbell = doorbell.build().map_err(|e| Error::Kernel {
             what: "map the doorbell".into(),
             reason: e.to_string(),
             hint: "`elecctl doctor` shows what this kernel supports".into(),
@@ -213,16 +211,16 @@ impl Ebpf {
             rounds: Rounds::new(maps.rounds)?,
             slots: Slots::new(maps.slots)?,
             counters: maps.counters,
-            grace: Grace::new()?,
-            bell,
+            grace: GracePeriod::new()?,
+            doorbell,
             members: config.members.clone(),
-            carrier: carrier_address(config.addr()),
+            template_addr: template_address(config.addr()),
             broadcast: config.offloads.broadcast,
             fast_ack: config.offloads.fast_ack,
             leased: params.lease_required != 0,
             opened_ns,
             armed: false,
-            answers: answers.transpose()?,
+            read_cache: read_cache.transpose()?,
             pinned: None,
             control,
         };
@@ -230,12 +228,12 @@ impl Ebpf {
             ebpf.expect_incarnation(peer, config.peer_incarnation);
         }
         (0..2).for_each(|slot| ebpf.key_slots.write(slot, ebpf.key(slot)));
-        // Members must be there before the first carrier; view and leader come with the first opening.
+        // The first broadcast needs the member addresses. The view and leader are set when the gate opens.
         ebpf.write_config(View(0), ReplicaId(0));
         Ok(ebpf)
     }
 
-    /// The ingress hook in use.
+    /// Returns the ingress hook in use.
     pub(crate) fn hook(&self) -> Hook {
         self.hooks.as_ref().map_or(Hook::Tc, |hooks| hooks.hook)
     }
@@ -261,24 +259,24 @@ impl Ebpf {
         self.keys.as_ref().and_then(|keys| keys.in_slot(slot))
     }
 
-    /// U1: until no program holds the log.
+    /// Waits until no program holds the busy bit (U1).
     fn wait_for_writers(&self) -> Result<()> {
-        let since = Instant::now();
+        let start = Instant::now();
         let wait = || {
             std::hint::spin_loop();
-            since.elapsed() <= BUSY_PATIENCE
+            start.elapsed() <= BUSY_TIMEOUT
         };
-        shared::await_writers(self, wait, || self.grace.period())
+        shared::await_writers(self, wait, || self.grace.wait())
     }
 }
 
 impl Log for Ebpf {
     type Word = AtomicU64;
 
-    fn word(&self, at: At) -> &AtomicU64 {
-        match at {
-            At::Vote(op) => self.rounds.vote(op.0),
-            at => self.control.word(at),
+    fn word(&self, id: WordId) -> &AtomicU64 {
+        match id {
+            WordId::Vote(op) => self.rounds.vote(op.0),
+            id => self.control.word(id),
         }
     }
 
@@ -292,8 +290,8 @@ impl Log for Ebpf {
 }
 
 impl Memory for Ebpf {
-    fn describe(&self, round: &RoundSlot) {
-        self.rounds.describe(round);
+    fn write_round(&self, round: &RoundSlot) {
+        self.rounds.write_fields(round);
     }
 
     fn window(&self) -> u32 {
@@ -309,7 +307,7 @@ impl Memory for Ebpf {
     }
 }
 
-/// The verdicts of a counter map, all CPUs together.
+/// Sums the verdict counters over all CPUs.
 pub(crate) fn sum_counters(counters: &MapHandle) -> Result<Vec<(Verdict, u64)>> {
     let per_cpu = counters
         .lookup_percpu(&0u32.to_ne_bytes(), MapFlags::ANY)

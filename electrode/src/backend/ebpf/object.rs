@@ -1,4 +1,4 @@
-//! Loading the programs for one endpoint: constants and map sizes in, descriptors out.
+//! Loading of the BPF object with one endpoint's constants and map sizes.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -22,7 +22,7 @@ pub(crate) struct Object {
     pub maps: Maps,
 }
 
-/// What programs and process share.
+/// The maps that the programs share with user space.
 pub(crate) struct Maps {
     pub control: MapHandle,
     pub config: MapHandle,
@@ -30,12 +30,12 @@ pub(crate) struct Maps {
     pub rounds: MapHandle,
     pub slots: MapHandle,
     pub counters: MapHandle,
-    pub bell: MapHandle,
-    pub answers: MapHandle,
-    pub callers: MapHandle,
+    pub doorbell: MapHandle,
+    pub cache_entries: MapHandle,
+    pub cache_clients: MapHandle,
 }
 
-/// IPv4 addresses are kept mapped, so that one layout serves both families.
+/// Returns the address as IPv6 or IPv4-mapped IPv6, so that one layout serves both families.
 pub(crate) fn address_bytes(addr: &SocketAddr) -> [u8; 16] {
     match addr {
         SocketAddr::V4(v4) => v4.ip().to_ipv6_mapped().octets(),
@@ -44,16 +44,16 @@ pub(crate) fn address_bytes(addr: &SocketAddr) -> [u8; 16] {
 }
 
 thread_local! {
-    /// The last lines that libbpf printed on this thread: the verifier's reasons are nowhere else.
+    /// The last lines that libbpf printed on this thread. They are the only source of the verifier's log.
     static PRINTED: RefCell<VecDeque<String>> = const { RefCell::new(VecDeque::new()) };
 }
 
 const PRINTED_LINES_MAX: usize = 12;
 
-/// libbpf's last line of what the verifier said.
+/// The line with which libbpf ends the verifier's log.
 const VERIFIER_LOG: &str = "END PROG LOAD LOG";
 
-fn keep(_: PrintLevel, text: String) {
+fn record_output(_: PrintLevel, text: String) {
     PRINTED.with_borrow_mut(|printed| {
         for line in text.lines() {
             if printed.len() == PRINTED_LINES_MAX {
@@ -68,16 +68,16 @@ fn keep(_: PrintLevel, text: String) {
 pub(crate) fn quiet_libbpf() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        libbpf_rs::set_print(Some((PrintLevel::Warn, keep)));
+        libbpf_rs::set_print(Some((PrintLevel::Warn, record_output)));
     });
 }
 
-/// An error with what libbpf printed on this thread.
-pub(crate) fn failed(what: &str, error: &libbpf_rs::Error) -> Error {
+/// Builds an error that includes libbpf's output on this thread.
+pub(crate) fn load_error(what: &str, error: &libbpf_rs::Error) -> Error {
     let printed = PRINTED.with_borrow_mut(|lines| lines.drain(..).collect::<Vec<_>>().join("\n  "));
     let reason = if printed.is_empty() { format!("{error:#}") } else { format!("{error:#}\n  {printed}\n ") };
     let hint = match error.kind() {
-        // The verifier's refusal has the number of a missing permission, and is none.
+        // The verifier also fails with EACCES, so check for it first.
         _ if printed.contains(VERIFIER_LOG) => {
             "this kernel's verifier rejects the programs, which is a bug in Electrode: please report it \
              with this output; backend `udp` works without eBPF"
@@ -91,29 +91,29 @@ pub(crate) fn failed(what: &str, error: &libbpf_rs::Error) -> Error {
     Error::Kernel { what: what.into(), reason, hint: hint.into() }
 }
 
-/// Loads nothing but the program that passes everything.
+/// Loads only the XDP program that passes every packet.
 pub(crate) fn load_pass_stub() -> Result<OwnedFd> {
     const WHAT: &str = "load the XDP pass stub";
     quiet_libbpf();
     PRINTED.with_borrow_mut(VecDeque::clear);
     let mut storage = MaybeUninit::uninit();
-    let mut open = ElectrodeSkelBuilder::default().open(&mut storage).map_err(|e| failed(WHAT, &e))?;
+    let mut open = ElectrodeSkelBuilder::default().open(&mut storage).map_err(|e| load_error(WHAT, &e))?;
     let object = open.open_object_mut();
     for mut program in object.progs_mut() {
         program.set_autoload(false);
     }
     for mut map in object.maps_mut() {
-        map.set_autocreate(false).map_err(|e| failed(WHAT, &e))?;
+        map.set_autocreate(false).map_err(|e| load_error(WHAT, &e))?;
     }
     open.progs.elec_xdp_pass.set_autoload(true);
-    let skel = open.load().map_err(|e| failed(WHAT, &e))?;
+    let skel = open.load().map_err(|e| load_error(WHAT, &e))?;
     skel.progs.elec_xdp_pass.as_fd().try_clone_to_owned().map_err(Error::io("dup of a BPF program"))
 }
 
 impl Object {
-    /// Loads all programs. Fails with what the verifier or the kernel said.
+    /// Loads all programs.
     pub(crate) fn load(params: &elec_params) -> Result<Self> {
-        load_chosen(params, &["elec_tx", "elec_rx_tc", "elec_rx_xdp"], |skel| {
+        load_programs(params, &["elec_tx", "elec_rx_tc", "elec_rx_xdp"], |skel| {
             let progs = &skel.progs;
             Ok(Self {
                 tx: dup(progs.elec_tx.as_fd())?,
@@ -124,10 +124,10 @@ impl Object {
         })
     }
 
-    /// Loads one ingress program alone: most of the time goes into verifying them.
+    /// Loads only one ingress program, because verification takes most of the time.
     #[cfg(feature = "simulation")]
     pub(crate) fn load_ingress(params: &elec_params, program: &str) -> Result<(OwnedFd, Maps)> {
-        load_chosen(params, &[program], |skel| {
+        load_programs(params, &[program], |skel| {
             let (tc, xdp) = (&skel.progs.elec_rx_tc, &skel.progs.elec_rx_xdp);
             let chosen = if program == "elec_rx_tc" { tc } else { xdp };
             Ok((dup(chosen.as_fd())?, Maps::of(skel)?))
@@ -138,7 +138,7 @@ impl Object {
 impl Maps {
     fn of(skel: &ElectrodeSkel<'_>) -> Result<Self> {
         let map = |m: &libbpf_rs::Map<'_>| {
-            MapHandle::try_from(m).map_err(|e| failed("duplicate a BPF map handle", &e))
+            MapHandle::try_from(m).map_err(|e| load_error("duplicate a BPF map handle", &e))
         };
         let maps = &skel.maps;
         Ok(Self {
@@ -148,9 +148,9 @@ impl Maps {
             rounds: map(&maps.elec_rounds)?,
             slots: map(&maps.elec_slots)?,
             counters: map(&maps.elec_counters)?,
-            bell: map(&maps.elec_bell)?,
-            answers: map(&maps.elec_answers)?,
-            callers: map(&maps.elec_callers)?,
+            doorbell: map(&maps.elec_bell)?,
+            cache_entries: map(&maps.elec_answers)?,
+            cache_clients: map(&maps.elec_callers)?,
         })
     }
 }
@@ -159,17 +159,17 @@ fn dup(fd: BorrowedFd<'_>) -> Result<OwnedFd> {
     fd.try_clone_to_owned().map_err(Error::io("dup of a BPF program"))
 }
 
-/// Loads these programs and hands over what is to be kept of them.
-fn load_chosen<T>(
+/// Loads the named programs, and calls `extract` to take descriptors from the skeleton.
+fn load_programs<T>(
     params: &elec_params,
     programs: &[&str],
-    keep: impl FnOnce(&ElectrodeSkel<'_>) -> Result<T>,
+    extract: impl FnOnce(&ElectrodeSkel<'_>) -> Result<T>,
 ) -> Result<T> {
     quiet_libbpf();
     PRINTED.with_borrow_mut(VecDeque::clear);
     let mut storage = MaybeUninit::uninit();
     let builder = ElectrodeSkelBuilder::default();
-    let mut open = builder.open(&mut storage).map_err(|e| failed("open the BPF object", &e))?;
+    let mut open = builder.open(&mut storage).map_err(|e| load_error("open the BPF object", &e))?;
     open.maps
         .rodata_data
         .as_deref_mut()
@@ -179,17 +179,17 @@ fn load_chosen<T>(
         let chosen = programs.iter().any(|name| program.name() == *name);
         program.set_autoload(chosen);
     }
-    let sizes = |e: libbpf_rs::Error| failed("size the BPF maps", &e);
-    open.maps.elec_slots.set_max_entries(params.slots).map_err(sizes)?;
+    let size_error = |e: libbpf_rs::Error| load_error("size the BPF maps", &e);
+    open.maps.elec_slots.set_max_entries(params.slots).map_err(size_error)?;
     // 8 bytes more than the payload: room for padding, and whole words.
     let slot_bytes = (SLOT_HEADER_BYTES + params.slot_payload_bytes as usize + 8).next_multiple_of(8);
-    open.maps.elec_slots.set_value_size(slot_bytes as u32).map_err(sizes)?;
-    open.maps.elec_rounds.set_max_entries(params.window).map_err(sizes)?;
+    open.maps.elec_slots.set_value_size(slot_bytes as u32).map_err(size_error)?;
+    open.maps.elec_rounds.set_max_entries(params.window).map_err(size_error)?;
     if params.answers > 0 {
-        open.maps.elec_answers.set_max_entries(params.answers).map_err(sizes)?;
-        open.maps.elec_callers.set_max_entries(params.answers).map_err(sizes)?;
+        open.maps.elec_answers.set_max_entries(params.answers).map_err(size_error)?;
+        open.maps.elec_callers.set_max_entries(params.answers).map_err(size_error)?;
     }
 
-    let skel = open.load().map_err(|e| failed("load the BPF programs", &e))?;
-    keep(&skel)
+    let skel = open.load().map_err(|e| load_error("load the BPF programs", &e))?;
+    extract(&skel)
 }

@@ -1,14 +1,14 @@
-//! Three Prepares on two CPUs against freeze, drain, reopening and release: C2, C6, C8, F7.
+//! Races three Prepares on two CPUs against freeze, drain, open and release (C2, C6, C8, F7).
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
-use super::memory::{Payload, Weak};
-use super::program::{self, Prepare, Prepared};
-use super::{Explored, Plant, Seen, caught, explore, sound};
+use super::memory::{LoomMemory, Payload};
+use super::program::{self, Prepare, PrepareOutcome};
+use super::{Explored, Plant, Results, assert_caught, assert_sound, explore};
 use crate::abi::Verdict;
-use crate::backend::{Heard, Opening, Wake, shared};
+use crate::backend::{LeaderProgress, Opening, Wake, shared};
 use crate::types::{Epoch, OpNumber, ReplicaId, View};
 use crate::words::{GateState, GateWord};
 
@@ -16,41 +16,41 @@ const OLD: View = View(3);
 const NEW: View = View(4);
 const FIRST: Epoch = Epoch(1);
 
-/// What user space does, one call of the real code each.
+/// A step of user space, which calls the production code.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-enum Act {
+enum Step {
     Freeze,
-    /// U2: the gate is frozen.
+    /// Drains the log while the gate is frozen (U2).
     Drain,
-    /// The same with the gate open: what is there already.
+    /// Drains the log while the gate is open.
     Poll,
-    /// F6: all that was read may be overwritten.
+    /// Releases all drained slots (F6).
     Release,
-    /// U6: with the first `keep` ops of the old log, in a new epoch.
+    /// Opens a new epoch with the first `keep` ops of the old log (U6).
     Open {
         view: View,
         keep: usize,
     },
-    /// Arms the doorbell for the next op and looks once more.
+    /// Arms the doorbell for the next op and polls once more.
     Sleep,
 }
 
-use Act::{Drain, Freeze, Open, Poll, Release, Sleep};
+use Step::{Drain, Freeze, Open, Poll, Release, Sleep};
 
-/// User space, and all that was promised.
+/// The follower's user-space state.
 struct Follower {
-    memory: Arc<Weak>,
+    memory: Arc<LoomMemory>,
     view: View,
     epoch: Epoch,
     log: Vec<Payload>,
-    /// Log and view at the end of each opening.
+    /// The view and log at the end of each epoch.
     drained: BTreeMap<u16, (View, Vec<Payload>)>,
-    /// The op that user space sleeps for.
+    /// The op that user space is waiting for.
     asleep: Option<OpNumber>,
 }
 
 impl Follower {
-    fn held(&self) -> OpNumber {
+    fn last_op(&self) -> OpNumber {
         OpNumber(self.log.len() as u64)
     }
 
@@ -59,11 +59,11 @@ impl Follower {
         let from = OpNumber(log.len() as u64);
         let last = shared::drain(&*self.memory, from, &mut |batch| {
             let payload: Payload = batch.payload.try_into().expect("two bytes");
-            // F7: header and payload of one packet, of this view.
+            // F7: the header and payload must come from the same packet.
             assert_eq!((batch.view, payload[0]), (view, view.0 as u8), "F7: torn slot");
             log.push(payload);
         });
-        assert_eq!(last, self.held());
+        assert_eq!(last, self.last_op());
     }
 
     fn open(&mut self, view: View, keep: usize) {
@@ -75,7 +75,7 @@ impl Follower {
         };
         let Ok(()) = shared::await_writers(memory, wait, || Ok::<_, Infallible>(()));
         self.log.truncate(keep);
-        let same = memory.plant == Plant::SameEpoch;
+        let same = memory.bug == Plant::SameEpoch;
         (self.view, self.epoch) = (view, if same { self.epoch } else { self.epoch.next() });
         shared::open(
             memory,
@@ -87,36 +87,36 @@ impl Follower {
                 leader: ReplicaId(0),
                 tail: OpNumber(self.log.len() as u64),
                 fresh: true,
-                heard: Heard::default(),
+                heard: LeaderProgress::default(),
             },
         );
     }
 
-    fn act(&mut self, act: Act) {
-        match act {
+    fn step(&mut self, step: Step) {
+        match step {
             Freeze => shared::freeze(&*self.memory),
             Drain => {
                 self.read();
                 self.drained.insert(self.epoch.0, (self.view, self.log.clone()));
             }
             Poll => self.read(),
-            Release => shared::release(&*self.memory, self.held()),
+            Release => shared::release(&*self.memory, self.last_op()),
             Open { view, keep } => self.open(view, keep),
             Sleep => {
-                let at = self.held().next();
+                let at = self.last_op().next();
                 shared::arm(&*self.memory, Wake { at_op: Some(at), ..Wake::default() });
                 self.asleep = (shared::gate(&*self.memory).op < at).then_some(at);
             }
         }
     }
 
-    /// C2 and C8, after everything.
-    fn check(&self, seen: &[Prepared]) {
-        for ack in seen.iter().filter_map(|program| program.ack) {
+    /// Checks C2 and C8 at the end of an execution.
+    fn check(&self, results: &[PrepareOutcome]) {
+        for ack in results.iter().filter_map(|program| program.ack) {
             let (view, log) = &self.drained[&ack.epoch.0];
             assert!(
                 log.len() as u64 >= ack.op.0,
-                "C8: op {} was acked in opening {}, its drain ends at {}",
+                "C8: op {} was acked in epoch {}, its drain ends at {}",
                 ack.op,
                 ack.epoch.0,
                 log.len()
@@ -127,8 +127,8 @@ impl Follower {
                 "C2: {ack:?}, the log of {view:?} is {log:?}"
             );
         }
-        let appended: usize = seen.iter().filter(|program| program.verdict == Verdict::TxAck).count();
-        let rang = seen.iter().filter(|program| program.rang).count();
+        let appended: usize = results.iter().filter(|program| program.verdict == Verdict::TxAck).count();
+        let rang = results.iter().filter(|program| program.rang).count();
         assert!(rang <= 1, "a doorbell rang {rang} times");
         if let Some(op) = self.asleep {
             let due = self.drained.values().any(|(_, log)| log.len() as u64 >= op.0);
@@ -137,32 +137,32 @@ impl Follower {
     }
 }
 
-/// What all executions of an exploration saw together.
+/// The verdicts that occurred in any execution.
 type Verdicts = Arc<Mutex<Vec<Verdict>>>;
 
-/// One run: `packets` by CPU, against `script`, in a log of `slots`.
-fn run(plant: Plant, slots: usize, packets: [&'static [Prepare]; 2], script: &[Act], verdicts: &Verdicts) {
+/// Runs one execution, in which each CPU processes its `packets` while user space follows `script`.
+fn run(bug: Plant, slots: usize, packets: [&'static [Prepare]; 2], script: &[Step], verdicts: &Verdicts) {
     let gate = GateWord { state: GateState::Follow, busy: false, epoch: FIRST, op: OpNumber(0) };
-    let memory = Arc::new(Weak::new(plant, gate, OLD, slots, 0));
-    let seen = Seen::default();
+    let memory = Arc::new(LoomMemory::new(bug, gate, OLD, slots, 0));
+    let results = Results::default();
     let cpus = packets.map(|packets| {
-        let (memory, seen) = (Arc::clone(&memory), Arc::clone(&seen));
+        let (memory, results) = (Arc::clone(&memory), Arc::clone(&results));
         loom::thread::spawn(move || {
             for packet in packets {
                 let prepared = program::prepare(&memory, *packet);
-                seen.lock().expect("nobody panicked").push(prepared);
+                results.lock().expect("nobody panicked").push(prepared);
             }
         })
     });
     let mut user =
         Follower { memory, view: OLD, epoch: FIRST, log: Vec::new(), drained: BTreeMap::new(), asleep: None };
-    script.iter().for_each(|act| user.act(*act));
+    script.iter().for_each(|step| user.step(*step));
     cpus.into_iter().for_each(|cpu| cpu.join().expect("loom ends the execution first"));
-    [Freeze, Drain].into_iter().for_each(|act| user.act(act));
-    let seen = seen.lock().expect("nobody panicked");
-    user.check(&seen);
+    [Freeze, Drain].into_iter().for_each(|step| user.step(step));
+    let results = results.lock().expect("nobody panicked");
+    user.check(&results);
     let mut verdicts = verdicts.lock().expect("nobody panicked");
-    for program in seen.iter() {
+    for program in results.iter() {
         if !verdicts.contains(&program.verdict) {
             verdicts.push(program.verdict);
         }
@@ -173,19 +173,19 @@ struct Scenario {
     name: &'static str,
     slots: usize,
     packets: [&'static [Prepare]; 2],
-    script: Vec<Act>,
+    script: Vec<Step>,
     /// See [`explore`].
     preemptions: Option<usize>,
-    /// Verdicts that must have happened, or the exploration shows little.
+    /// Verdicts that must occur, to show that the scenario covers them.
     expected: &'static [Verdict],
 }
 
 impl Scenario {
-    fn explore(&self, plant: Plant) -> Result<Explored, String> {
+    fn explore(&self, bug: Plant) -> Result<Explored, String> {
         let (slots, packets, script) = (self.slots, self.packets, self.script.clone());
         let verdicts = Verdicts::default();
         let all = Arc::clone(&verdicts);
-        let explored = explore(self.preemptions, move || run(plant, slots, packets, &script, &all))?;
+        let explored = explore(self.preemptions, move || run(bug, slots, packets, &script, &all))?;
         let verdicts = verdicts.lock().expect("nobody panicked");
         for verdict in self.expected {
             assert!(verdicts.contains(verdict), "{}: {verdict:?} never happened: {verdicts:?}", self.name);
@@ -194,8 +194,8 @@ impl Scenario {
     }
 
     #[track_caller]
-    fn is_sound(&self) {
-        sound(self.name, self.explore(Plant::Nothing));
+    fn assert_sound(&self) {
+        assert_sound(self.name, self.explore(Plant::Nothing));
     }
 }
 
@@ -212,12 +212,12 @@ macro_rules! packets {
 }
 
 /// A view change that keeps `keep` ops.
-fn view_change(keep: usize) -> Vec<Act> {
+fn view_change(keep: usize) -> Vec<Step> {
     vec![Freeze, Drain, Open { view: NEW, keep }]
 }
 
-/// U8: user space takes the log over and gives it back.
-fn take_over() -> Vec<Act> {
+/// Freezes and reopens in the same view, as an append from user space does (U8).
+fn reopen() -> Vec<Step> {
     vec![Poll, Freeze, Drain, Open { view: OLD, keep: usize::MAX }]
 }
 
@@ -236,10 +236,10 @@ fn in_order() -> Scenario {
 
 fn out_of_order() -> Scenario {
     Scenario {
-        name: "two out of order, one of them twice; user space takes over",
+        name: "two out of order, one of them twice; user space reopens",
         slots: 4,
         packets: [packets![(OLD, 2, 0), (OLD, 1, 1)], packets![(OLD, 1, 2)]],
-        script: take_over(),
+        script: reopen(),
         preemptions: Some(3),
         expected: &[TxAck, TxAckRepeated, PassFrozen, PassRaced, PassGap],
     }
@@ -256,7 +256,7 @@ fn both_views() -> Scenario {
     }
 }
 
-/// The old view's op 1 gives way to the new view's: an ack of the one must not stand for the other.
+/// The new view replaces op 1. An ack for one version must not count for the other.
 fn replaced() -> Scenario {
     Scenario {
         name: "an op of the old view that the new one replaces",
@@ -290,7 +290,7 @@ fn asleep() -> Scenario {
     }
 }
 
-/// Small enough for all orders: no bound.
+/// Scenarios that are small enough to explore without a preemption bound.
 fn unbounded() -> [Scenario; 2] {
     let small = |name, packets, script| Scenario {
         name,
@@ -302,7 +302,7 @@ fn unbounded() -> [Scenario; 2] {
     };
     [
         small(
-            "three Prepares, user space looks afterwards",
+            "three Prepares, user space drains afterwards",
             [packets![(OLD, 1, 0), (OLD, 2, 1)], packets![(OLD, 2, 2)]],
             vec![],
         ),
@@ -315,86 +315,86 @@ fn unbounded() -> [Scenario; 2] {
 }
 
 #[test]
-fn no_ack_that_the_drain_does_not_return() {
-    [in_order(), out_of_order()].iter().for_each(Scenario::is_sound);
+fn every_acked_op_is_drained() {
+    [in_order(), out_of_order()].iter().for_each(Scenario::assert_sound);
 }
 
 #[test]
-fn no_ack_of_one_view_for_an_op_of_another() {
-    [both_views(), replaced()].iter().for_each(Scenario::is_sound);
+fn ack_never_covers_op_of_another_view() {
+    [both_views(), replaced()].iter().for_each(Scenario::assert_sound);
 }
 
 #[test]
-fn a_slot_is_reused_only_when_it_was_read() {
-    one_slot().is_sound();
+fn slot_is_reused_only_after_release() {
+    one_slot().assert_sound();
 }
 
 #[test]
 fn no_wake_up_is_lost() {
-    asleep().is_sound();
+    asleep().assert_sound();
 }
 
 #[test]
-fn what_is_small_enough_without_a_bound() {
-    unbounded().iter().for_each(Scenario::is_sound);
+fn small_scenarios_without_preemption_bound() {
+    unbounded().iter().for_each(Scenario::assert_sound);
 }
 
-/// loom's word for two accesses to a payload that nothing orders.
+/// loom's message for a data race.
 const RACE: &str = "Causality violation";
 
 #[test]
-fn f7_publishing_without_releasing_is_noticed() {
-    caught(in_order().explore(Plant::PublishRelaxed), RACE);
+fn f7_relaxed_publish_is_detected() {
+    assert_caught(in_order().explore(Plant::PublishRelaxed), RACE);
 }
 
 #[test]
-fn a1_a_tail_before_its_slot_is_noticed() {
-    caught(in_order().explore(Plant::PublishBeforeFill), RACE);
+fn a1_publish_before_fill_is_detected() {
+    assert_caught(in_order().explore(Plant::PublishBeforeFill), RACE);
 }
 
 #[test]
-fn u2_a_drain_that_does_not_acquire_is_noticed() {
-    caught(one_slot().explore(Plant::DrainRelaxed), RACE);
+fn u2_relaxed_drain_is_detected() {
+    assert_caught(one_slot().explore(Plant::DrainRelaxed), RACE);
 }
 
 #[test]
-fn p12_reopening_while_a_writer_is_busy_is_noticed() {
-    caught(replaced().explore(Plant::BusyIgnored), RACE);
+fn p12_reopen_while_busy_is_detected() {
+    assert_caught(replaced().explore(Plant::BusyIgnored), RACE);
 }
 
 #[test]
-fn f0_a_gate_loaded_without_acquiring_is_noticed() {
-    caught(replaced().explore(Plant::GateRelaxed), "F7");
+fn f0_relaxed_gate_load_is_detected() {
+    assert_caught(replaced().explore(Plant::GateRelaxed), "F7");
 }
 
 #[test]
-fn p8_a_duplicate_without_a_second_look_is_noticed() {
-    caught(both_views().explore(Plant::DuplicateUnchecked), "C2");
+fn p8_duplicate_without_gate_recheck_is_detected() {
+    assert_caught(both_views().explore(Plant::DuplicateUnchecked), "C2");
 }
 
 #[test]
-fn f0_a_configuration_seen_before_the_freeze_is_noticed() {
-    caught(both_views().explore(Plant::FenceLeftOut), "C2");
+fn f0_missing_freeze_fence_is_detected() {
+    assert_caught(both_views().explore(Plant::FenceLeftOut), "C2");
 }
 
 #[test]
-fn f6_releasing_without_release_is_noticed() {
-    caught(one_slot().explore(Plant::ReleaseRelaxed), RACE);
+fn f6_relaxed_release_is_detected() {
+    assert_caught(one_slot().explore(Plant::ReleaseRelaxed), RACE);
 }
 
 #[test]
-fn a11_reuse_of_an_unreleased_slot_is_noticed() {
-    caught(one_slot().explore(Plant::ReuseUnreleased), "kernel log broken");
+fn a11_unreleased_slot_reuse_is_detected() {
+    assert_caught(one_slot().explore(Plant::ReuseUnreleased), "kernel log broken");
 }
 
 #[test]
-fn p2_reopening_with_the_same_epoch_is_noticed() {
-    caught(replaced().explore(Plant::SameEpoch), "C8:");
+fn p2_epoch_reuse_is_detected() {
+    assert_caught(replaced().explore(Plant::SameEpoch), "C8:");
 }
 
 #[test]
-fn a_wake_up_lost_between_looking_and_sleeping_is_noticed() {
-    for plant in [Plant::FenceLeftOut, Plant::SwapNoBarrier] {
-        caught(asleep().explore(plant), "a wake-up was lost");
+fn lost_wake_up_is_detected() {
+    for bug in [Plant::FenceLeftOut, Plant::SwapNoBarrier] {
+        assert_caught(asleep().explore(bug), "a wake-up was lost");
     }
 }

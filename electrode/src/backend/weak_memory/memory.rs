@@ -1,36 +1,35 @@
-//! The shared memory as loom sees it: words that are swapped, plain words behind them, payloads that must not be
-//! read and written at the same time.
+//! The shared memory, built from loom's atomics and cells.
 
 use loom::cell::UnsafeCell;
 use loom::sync::atomic::{AtomicU64, Ordering, fence};
 
 use super::Plant;
 use crate::abi;
-use crate::backend::shared::{At, Log, Memory, Slot, Word};
+use crate::backend::shared::{Log, Memory, Slot, Word, WordId};
 use crate::backend::{Logged, RoundSlot};
 use crate::types::{Epoch, OpNumber, ReplicaId, View};
 use crate::words::GateWord;
 
-/// Bytes of a payload: the view and the number of the packet that brought it.
+/// A payload, which holds the view and the number of its packet.
 pub(super) type Payload = [u8; 2];
 
-/// Members: us and three peers.
+/// This member and three peers.
 pub(super) const MEMBERS: usize = 4;
 
 const BUSY: u64 = 1 << abi::BUSY_SHIFT;
 
-/// A word that both sides change. Programs reach for `cell`; user space goes through [`Word`], which is where its
-/// accesses are weakened.
-pub(super) struct Shared {
+/// A word that both sides change. Programs access `cell` directly. User space goes through [`Word`], where
+/// planted bugs weaken its accesses.
+pub(super) struct SharedWord {
     pub cell: AtomicU64,
-    /// Loads and stores that are weakened to relaxed ones.
+    /// Weakens loads and stores to relaxed ordering.
     relaxed: bool,
     busy_ignored: bool,
-    /// Zero is never stored.
-    kept: bool,
+    /// Ignores stores of zero.
+    never_zeroed: bool,
 }
 
-impl Word for Shared {
+impl Word for SharedWord {
     fn load(&self, order: Ordering) -> u64 {
         let order = if self.relaxed { Ordering::Relaxed } else { order };
         let word = self.cell.load(order);
@@ -38,20 +37,20 @@ impl Word for Shared {
     }
 
     fn store(&self, value: u64, order: Ordering) {
-        if value == 0 && self.kept {
+        if value == 0 && self.never_zeroed {
             return;
         }
         let order = if self.relaxed { Ordering::Relaxed } else { order };
         if value == 0 {
-            // A word is zeroed under the eyes of programs that swap it. Of a plain store loom forgets that a swap which
-            // found the word before it comes before it, and lets the next swap find what is gone.
+            // Programs may CAS the word while it is zeroed. loom does not order a plain store after an
+            // earlier CAS, and could let the next CAS see a stale value.
             self.cell.swap(0, order);
         } else {
             self.cell.store(value, order);
         }
     }
 
-    fn swap(&self, expected: u64, new: u64) -> Result<u64, u64> {
+    fn cas(&self, expected: u64, new: u64) -> Result<u64, u64> {
         let swap = |expected| self.cell.compare_exchange(expected, new, Ordering::AcqRel, Ordering::Acquire);
         let mut swapped = swap(expected);
         while let Err(found) = swapped
@@ -70,7 +69,7 @@ impl Word for Shared {
 
 /// `struct elec_round`.
 pub(super) struct Round {
-    pub vote: Shared,
+    pub vote: SharedWord,
     pub op: AtomicU64,
     pub view: AtomicU64,
     pub round_tag: AtomicU64,
@@ -78,8 +77,7 @@ pub(super) struct Round {
     pub threshold: AtomicU64,
 }
 
-/// `struct elec_slot`. Several programs may look at its header at once; its payload has one writer at a time and no
-/// reader meanwhile, or loom reports the race.
+/// `struct elec_slot`. Several programs may read the header at once. loom reports any race on the payload.
 pub(super) struct LogSlot {
     pub epoch: AtomicU64,
     pub view: AtomicU64,
@@ -89,31 +87,35 @@ pub(super) struct LogSlot {
 }
 
 /// One endpoint's memory.
-pub(super) struct Weak {
-    pub plant: Plant,
+pub(super) struct LoomMemory {
+    pub bug: Plant,
     pub view: AtomicU64,
-    pub gate: Shared,
-    pub released: Shared,
-    pub ring_at_op: Shared,
-    pub ring_on_quorum: Shared,
-    pub acked: [Shared; MEMBERS],
+    pub gate: SharedWord,
+    pub released: SharedWord,
+    pub ring_at_op: SharedWord,
+    pub ring_on_quorum: SharedWord,
+    pub acked: [SharedWord; MEMBERS],
     pub rounds: Vec<Round>,
     pub slots: Vec<LogSlot>,
-    /// Words that no program of these explorations looks at.
-    idle: Shared,
+    /// Stands in for all words that these programs never read.
+    unused: SharedWord,
 }
 
-// SAFETY: the payloads alone are no atomics. loom runs its threads one at a time on one thread of the machine and ends
-// an execution in which two of them could meet at one.
-unsafe impl Sync for Weak {}
+// SAFETY: only the payloads are not atomic. loom runs one thread at a time, and aborts an execution in which
+// accesses to a payload could race.
+unsafe impl Sync for LoomMemory {}
 
-impl Weak {
-    /// Open as `gate` says, in `view`, with `slots` log slots and `window` rounds (powers of two, or none).
-    pub fn new(plant: Plant, gate: GateWord, view: View, slots: usize, window: usize) -> Self {
+impl LoomMemory {
+    /// Creates the memory with `slots` log slots and `window` rounds. Both are zero or a power of two.
+    pub fn new(bug: Plant, gate: GateWord, view: View, slots: usize, window: usize) -> Self {
         let plain = |value: u64| AtomicU64::new(value);
-        let word = |relaxed: bool| Shared { cell: plain(0), relaxed, busy_ignored: false, kept: false };
+        let word =
+            |relaxed: bool| SharedWord { cell: plain(0), relaxed, busy_ignored: false, never_zeroed: false };
         let round = |_| Round {
-            vote: Shared { kept: plant == Plant::RoundNotInvalidated, ..word(plant == Plant::RoundRelaxed) },
+            vote: SharedWord {
+                never_zeroed: bug == Plant::RoundNotInvalidated,
+                ..word(bug == Plant::RoundRelaxed)
+            },
             op: plain(0),
             view: plain(0),
             round_tag: plain(0),
@@ -128,21 +130,21 @@ impl Weak {
             payload: UnsafeCell::new(Payload::default()),
         };
         Self {
-            plant,
+            bug,
             view: plain(view.0),
-            gate: Shared {
+            gate: SharedWord {
                 cell: plain(gate.pack()),
-                relaxed: plant == Plant::DrainRelaxed,
-                busy_ignored: plant == Plant::BusyIgnored,
-                kept: false,
+                relaxed: bug == Plant::DrainRelaxed,
+                busy_ignored: bug == Plant::BusyIgnored,
+                never_zeroed: false,
             },
-            released: word(plant == Plant::ReleaseRelaxed),
+            released: word(bug == Plant::ReleaseRelaxed),
             ring_at_op: word(false),
             ring_on_quorum: word(false),
             acked: [(); MEMBERS].map(|()| word(false)),
             rounds: (0..window).map(round).collect(),
             slots: (0..slots).map(slot).collect(),
-            idle: word(false),
+            unused: word(false),
         }
     }
 
@@ -155,18 +157,22 @@ impl Weak {
     }
 }
 
-impl Log for Weak {
-    type Word = Shared;
+impl Log for LoomMemory {
+    type Word = SharedWord;
 
-    fn word(&self, at: At) -> &Shared {
-        match at {
-            At::Gate => &self.gate,
-            At::Released => &self.released,
-            At::RingAtOp => &self.ring_at_op,
-            At::RingOnQuorum => &self.ring_on_quorum,
-            At::Acked(peer) => &self.acked[peer.index()],
-            At::Vote(op) => &self.round(op).vote,
-            At::Durable | At::Commit | At::HeardOp | At::HeardCount | At::RingAtCommit => &self.idle,
+    fn word(&self, id: WordId) -> &SharedWord {
+        match id {
+            WordId::Gate => &self.gate,
+            WordId::Released => &self.released,
+            WordId::RingAtOp => &self.ring_at_op,
+            WordId::RingOnQuorum => &self.ring_on_quorum,
+            WordId::Acked(peer) => &self.acked[peer.index()],
+            WordId::Vote(op) => &self.round(op).vote,
+            WordId::Durable
+            | WordId::Commit
+            | WordId::LeaderOp
+            | WordId::LeaderSeq
+            | WordId::RingAtCommit => &self.unused,
         }
     }
 
@@ -176,7 +182,7 @@ impl Log for Weak {
         let (epoch, view) = (plain(&slot.epoch), View(plain(&slot.view)));
         let [first, last] = [&slot.first, &slot.last].map(|op| OpNumber(plain(op)));
         slot.payload.with(|payload| {
-            // SAFETY: loom ends the execution if somebody writes there meanwhile.
+            // SAFETY: loom aborts the execution on a concurrent write.
             let payload: &[u8] = unsafe { &*payload };
             let batch = Logged { view, first, last, round_tag: 0, leader_epoch: Epoch(0), payload };
             read(Slot { epoch, batch })
@@ -184,16 +190,16 @@ impl Log for Weak {
     }
 
     fn fence(&self) {
-        if self.plant != Plant::FenceLeftOut {
+        if self.bug != Plant::FenceLeftOut {
             fence(Ordering::SeqCst);
         }
     }
 }
 
-impl Memory for Weak {
-    fn describe(&self, round: &RoundSlot) {
+impl Memory for LoomMemory {
+    fn write_round(&self, round: &RoundSlot) {
         let slot = self.round(round.op);
-        if self.plant == Plant::RoundPublishedFirst {
+        if self.bug == Plant::RoundPublishedFirst {
             slot.vote.store(crate::words::vote_word(round.epoch, round.op), Ordering::Release);
         }
         let plain = |word: &AtomicU64, value: u64| word.store(value, Ordering::Relaxed);

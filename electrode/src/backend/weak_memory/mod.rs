@@ -1,28 +1,27 @@
-//! Gate, log and rounds under weak memory order: user space's real code ([`super::shared`], the leader's recount)
-//! against short transcriptions of the kernel programs, on a memory in which a load may return every value that C11
-//! allows (loom). The decisions are those of [`crate::rules`].
+//! Model checking of the gate, log and rounds under the C11 memory model, with loom.
 //!
-//! Two CPUs with three packets, one of them with two, and user space on a thread of its own. What the model's explorer
-//! (`crate::model`) walks step by step in one order for all, loom walks access by access with an order for each
-//! thread. [`Plant`] weakens one access or leaves out one rule; every one of them must be noticed.
+//! The production user-space code ([`super::shared`] and the leader's recount) runs on one thread.
+//! Transcriptions of the kernel programs, which use [`crate::rules`], process three packets on two other
+//! threads. Unlike the explorer in `crate::model`, loom does not assume sequential consistency. Every
+//! [`Plant`] must be detected.
 //!
-//! Not explored: words that no safety rests on (commit, heard, durable, lease), frames and checksums, grace periods.
+//! Not covered: the commit, leader progress, durable and lease words, frame parsing, checksums and grace periods.
 
-mod answers;
 mod follower;
 mod leader;
 mod memory;
 mod path;
 mod program;
+mod read_cache;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// One access weakened, or one rule left out.
+/// A planted bug, which weakens one access or omits one rule.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 enum Plant {
-    /// All as it is.
+    /// No bug.
     Nothing,
     /// F7: the swap that publishes a slot does not release.
     PublishRelaxed,
@@ -34,39 +33,35 @@ enum Plant {
     BusyIgnored,
     /// F0: a program loads the gate word without acquiring.
     GateRelaxed,
-    /// F0, P8: a duplicate is acknowledged without a second look.
+    /// F0, P8: a duplicate is acknowledged without rechecking the gate.
     DuplicateUnchecked,
     /// F6: user space stores `released` without releasing.
     ReleaseRelaxed,
-    /// F6, A11: a slot is reused whatever it holds.
+    /// F6, A11: a slot is reused before it is released.
     ReuseUnreleased,
-    /// A program's swap acquires and releases, but is no full barrier.
+    /// A program's CAS acquires and releases, but is not a full barrier.
     SwapNoBarrier,
     /// User space leaves its fences out.
     FenceLeftOut,
     /// L1: the vote word is published without releasing.
     RoundRelaxed,
-    /// L1: the vote word is published before the round is described.
+    /// L1: the vote word is published before the round's fields are written.
     RoundPublishedFirst,
-    /// L1: the round is described under the old vote word.
+    /// L1: the round's fields are written while the old vote word is valid.
     RoundNotInvalidated,
     /// L2, A8: votes are set by a plain OR.
     VoteByOr,
-    /// L2: a peer's maximum is stored, not swapped.
-    MaximumStored,
-    /// L8: old rounds and maxima stay, and the epoch too.
+    /// L2: a match index is written by a plain store instead of a CAS.
+    MatchIndexStored,
+    /// L8: the gate reopens with the same epoch.
     SameEpoch,
 }
 
-/// What an exploration went through.
 struct Explored {
     executions: u64,
 }
 
-/// Explores `run` on a fresh memory, again and again until all orders have been seen.
-///
-/// `preemptions`: in how many places of one execution a thread may be stopped in favour of another although it could
-/// go on; `None` is everywhere. `Err` is what was violated.
+/// Calls `run` for every interleaving with at most `preemptions` preemptions. `Err` describes the first violation.
 fn explore(preemptions: Option<usize>, run: impl Fn() + Send + Sync + 'static) -> Result<Explored, String> {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = preemptions;
@@ -92,19 +87,19 @@ fn explore(preemptions: Option<usize>, run: impl Fn() + Send + Sync + 'static) -
 
 /// Fails unless the exploration found a violation of `rule`.
 #[track_caller]
-fn caught(explored: Result<Explored, String>, rule: &str) {
+fn assert_caught(explored: Result<Explored, String>, rule: &str) {
     match explored {
-        Ok(explored) => panic!("not noticed in {} executions", explored.executions),
-        Err(story) => assert!(story.contains(rule), "another rule fired: {story}"),
+        Ok(explored) => panic!("not detected in {} executions", explored.executions),
+        Err(violation) => assert!(violation.contains(rule), "another rule fired: {violation}"),
     }
 }
 
-/// Fails if it found any; says how many executions there were.
+/// Fails if the exploration found a violation, and otherwise prints the number of executions.
 #[track_caller]
-fn sound(name: &str, explored: Result<Explored, String>) {
-    let Explored { executions } = explored.unwrap_or_else(|story| panic!("{name}: {story}"));
+fn assert_sound(name: &str, explored: Result<Explored, String>) {
+    let Explored { executions } = explored.unwrap_or_else(|violation| panic!("{name}: {violation}"));
     println!("{name}: {executions} executions");
 }
 
-/// What the threads of one execution saw, in no particular order. Not loom's: nothing depends on its order.
-type Seen<T> = Arc<Mutex<Vec<T>>>;
+/// Results collected from several threads. Their order does not matter, so this is not a loom mutex.
+type Results<T> = Arc<Mutex<Vec<T>>>;

@@ -1,20 +1,20 @@
-//! The weak memory as the backend that the leader's recount asks.
+//! A [`FastPath`] on the loom memory, for the leader's recount.
 
 use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
-use super::memory::Weak;
+use super::memory::LoomMemory;
 use crate::abi::Verdict;
 use crate::auth::Keys;
-use crate::backend::{FastPath, Heard, Logged, Opening, RoundSlot, Wake, shared};
+use crate::backend::{FastPath, LeaderProgress, Logged, Opening, RoundSlot, Wake, shared};
 use crate::error::Result;
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet};
 
-/// Answers what a recount asks, and nothing else.
-pub(super) struct Path(pub Arc<Weak>);
+/// Implements only the methods that a recount calls.
+pub(super) struct RecountPath(pub Arc<LoomMemory>);
 
-impl FastPath for Path {
+impl FastPath for RecountPath {
     fn acked(&self, epoch: Epoch, peer: ReplicaId) -> OpNumber {
         shared::acked(&*self.0, epoch, peer)
     }
@@ -59,10 +59,10 @@ impl FastPath for Path {
     fn last_leader_ns(&self) -> u64 {
         unreachable!()
     }
-    fn heard(&self, _: Epoch) -> Heard {
+    fn leader_progress(&self, _: Epoch) -> LeaderProgress {
         unreachable!()
     }
-    fn restart_count(&mut self, _: Epoch, _: u64) {
+    fn reset_commit_seq(&mut self, _: Epoch, _: u64) {
         unreachable!()
     }
     fn expect_incarnation(&mut self, _: ReplicaId, _: u32) {
@@ -71,13 +71,13 @@ impl FastPath for Path {
     fn set_keys(&mut self, _: &Keys) -> Result<()> {
         unreachable!()
     }
-    fn carrier(&self) -> Option<SocketAddr> {
+    fn template_addr(&self) -> Option<SocketAddr> {
         unreachable!()
     }
     fn reached(&self, _: ReplicaSet) -> ReplicaSet {
         unreachable!()
     }
-    fn carriers_met(&self) -> Option<u64> {
+    fn templates_seen(&self) -> Option<u64> {
         unreachable!()
     }
     fn arm(&mut self, _: Wake) {

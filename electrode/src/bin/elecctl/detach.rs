@@ -1,32 +1,32 @@
-//! `elecctl detach`
+//! `elecctl detach`: removes what crashed processes left in the kernel.
 #![cfg(ebpf)]
 
 use std::io::Write;
 
 use crate::Failure;
 
-/// Returns false if something should have gone and did not.
-pub fn run(out: &mut dyn Write, kept_logs: bool) -> Result<bool, Failure> {
-    let done = electrode::inspect::sweep()?;
-    for attachment in &done.removed {
+/// Returns false if an orphaned filter could not be removed.
+pub fn run(out: &mut dyn Write, remove_pinned_logs: bool) -> Result<bool, Failure> {
+    let report = electrode::inspect::sweep()?;
+    for attachment in &report.removed {
         writeln!(out, "removed  {attachment}")?;
     }
-    for interface in &done.qdiscs_removed {
+    for interface in &report.qdiscs_removed {
         writeln!(out, "removed  {interface}: empty clsact qdisc")?;
     }
-    for (attachment, reason) in &done.kept {
+    for (attachment, reason) in &report.kept {
         writeln!(out, "kept     {attachment}: {reason}")?;
     }
-    for (attachment, reason) in &done.failed {
+    for (attachment, reason) in &report.failed {
         eprintln!("elecctl: cannot remove {attachment}: {reason}");
     }
-    if done.removed.is_empty() && done.failed.is_empty() {
+    if report.removed.is_empty() && report.failed.is_empty() {
         writeln!(out, "nothing to remove in this network namespace")?;
     }
-    for log in electrode::kept::list()?.iter().filter(|log| !log.in_use) {
+    for log in electrode::pinned_log::list()?.iter().filter(|log| !log.in_use) {
         let path = log.path.display();
-        if kept_logs {
-            electrode::kept::remove(&log.path)?;
+        if remove_pinned_logs {
+            electrode::pinned_log::remove(&log.path)?;
             writeln!(out, "removed  {path}: pinned log of a stopped replica")?;
         } else {
             writeln!(
@@ -36,5 +36,5 @@ pub fn run(out: &mut dyn Write, kept_logs: bool) -> Result<bool, Failure> {
             )?;
         }
     }
-    Ok(done.failed.is_empty())
+    Ok(report.failed.is_empty())
 }

@@ -1,4 +1,4 @@
-//! `elecctl doctor`
+//! `elecctl doctor`: reports what this host supports.
 
 use std::io::Write;
 

@@ -14,7 +14,7 @@ use clap::{Parser, Subcommand};
 
 type Failure = Box<dyn std::error::Error>;
 
-/// Exit codes: 0 done, 1 failed, 2 wrong use.
+/// Usage errors exit with 2.
 const EXIT_FAILED: u8 = 1;
 
 /// Inspects Electrode's eBPF programs and cleans up after crashes.
@@ -70,7 +70,7 @@ fn main() -> ExitCode {
     let cli = Cli::parse();
     match run(cli) {
         Ok(code) => code,
-        // Whoever read the output has seen enough.
+        // The reader closed the pipe, as `head` does.
         Err(e) if e.downcast_ref::<io::Error>().is_some_and(|e| e.kind() == io::ErrorKind::BrokenPipe) => {
             ExitCode::SUCCESS
         }

@@ -1,4 +1,4 @@
-//! `elecctl status`
+//! `elecctl status`: lists attached programs and pinned logs.
 #![cfg(ebpf)]
 
 use std::io::Write;
@@ -8,7 +8,7 @@ use crate::Failure;
 pub fn run(out: &mut dyn Write, json: bool) -> Result<(), Failure> {
     let endpoints = electrode::inspect::installed()?;
     let netns = electrode::inspect::network_namespace()?;
-    let logs = electrode::kept::list()?;
+    let logs = electrode::pinned_log::list()?;
     if json {
         let document =
             serde_json::json!({ "schema": 1, "netns": netns, "endpoints": endpoints, "kept_logs": logs });
@@ -33,15 +33,14 @@ pub fn run(out: &mut dyn Write, json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What people read.
+/// Human-readable output.
 pub mod text {
     use std::fmt::Write;
 
     use electrode::abi::Verdict;
     use electrode::inspect::{Gate, Identity, Installed, Owners};
-    use electrode::kept::KeptLog;
+    use electrode::pinned_log::PinnedLog;
 
-    /// An endpoint in one line.
     pub fn identity(identity: Option<&Identity>) -> String {
         match identity {
             Some(i) => format!("{} (group {}, member {} of {})", i.addr, i.group, i.member, i.members),
@@ -49,7 +48,6 @@ pub mod text {
         }
     }
 
-    /// A gate in a few words.
     pub fn gate(gate: Option<&Gate>) -> String {
         let Some(gate) = gate else { return "unknown".into() };
         let lease = match gate.lease_ms {
@@ -61,14 +59,14 @@ pub mod text {
         format!("{state}, epoch {epoch}, view {view}, leader {leader}, tail {op}{lease}")
     }
 
-    /// Counters that are not zero.
+    /// Formats the non-zero counters.
     pub fn counters(counters: &[(Verdict, u64)]) -> String {
-        let seen: Vec<_> = counters
+        let nonzero: Vec<_> = counters
             .iter()
             .filter(|(_, count)| *count > 0)
             .map(|(verdict, count)| format!("{} {count}", verdict.name()))
             .collect();
-        if seen.is_empty() { "all zero".into() } else { seen.join(", ") }
+        if nonzero.is_empty() { "all zero".into() } else { nonzero.join(", ") }
     }
 
     fn owners(owners: &Owners) -> String {
@@ -81,22 +79,21 @@ pub mod text {
         }
     }
 
-    /// A log that outlives its process.
-    pub fn log(log: &KeptLog) -> String {
-        let whose =
+    pub fn log(log: &PinnedLog) -> String {
+        let state =
             if log.in_use { "in use" } else { "left by a stopped replica, which needs it to restart" };
-        format!("{}: {whose}", log.path.display())
+        format!("{}: {state}", log.path.display())
     }
 
-    /// An endpoint in full.
     pub fn endpoint(endpoint: &Installed) -> String {
         let mut text = identity(endpoint.identity.as_ref());
         text.push('\n');
         if let Some(identity) = &endpoint.identity {
-            let on = identity.offloads.names();
-            let on = if on.is_empty() { "none".into() } else { on.join(", ").replace('_', "-") };
+            let offloads = identity.offloads.names();
+            let offloads =
+                if offloads.is_empty() { "none".into() } else { offloads.join(", ").replace('_', "-") };
             let keys = if identity.authenticated { "; authenticated" } else { "" };
-            let _ = writeln!(text, "  offloads  {on}; incarnation {}{keys}", identity.incarnation);
+            let _ = writeln!(text, "  offloads  {offloads}; incarnation {}{keys}", identity.incarnation);
         }
         for attachment in &endpoint.attachments {
             let _ = writeln!(text, "  program   {attachment}");
@@ -112,7 +109,7 @@ pub mod text {
         use super::*;
 
         #[test]
-        fn an_ownerless_endpoint_says_what_to_do() {
+        fn orphaned_endpoint_suggests_detach() {
             let endpoint = Installed {
                 attachments: Vec::new(),
                 owners: Owners::default(),

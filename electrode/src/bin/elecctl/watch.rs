@@ -1,4 +1,4 @@
-//! `elecctl watch`
+//! `elecctl watch`: prints packet rates at an interval.
 #![cfg(ebpf)]
 
 use std::io::Write;
@@ -9,23 +9,23 @@ use crate::Failure;
 pub fn run(out: &mut dyn Write, json: bool, count: Option<u64>, interval: Duration) -> Result<(), Failure> {
     let stop = signals::Stop::block()?;
     let netns = electrode::inspect::network_namespace()?;
-    let mut looks = rates::Looks::begin(electrode::inspect::installed()?);
+    let mut sampler = rates::Sampler::new(electrode::inspect::installed()?);
     for number in 0.. {
-        if Some(number) == count || stop.within(interval) {
+        if Some(number) == count || stop.wait_timeout(interval) {
             break;
         }
-        let look = looks.next(electrode::inspect::installed()?);
+        let sample = sampler.next(electrode::inspect::installed()?);
         if json {
-            writeln!(out, "{}", look.json(netns))?;
+            writeln!(out, "{}", sample.json(netns))?;
         } else {
-            write!(out, "{}", look.text())?;
+            write!(out, "{}", sample.text())?;
         }
         out.flush()?;
     }
     Ok(())
 }
 
-/// What has changed between two looks.
+/// Computes rates from consecutive samples.
 mod rates {
     use std::fmt::Write;
     use std::time::{Duration, Instant};
@@ -36,67 +36,70 @@ mod rates {
 
     use crate::status::text;
 
-    /// The last look.
-    pub struct Looks {
-        began: Instant,
-        at: Instant,
+    /// Holds the previous sample.
+    pub struct Sampler {
+        started: Instant,
+        sampled_at: Instant,
         endpoints: Vec<Installed>,
     }
 
-    /// One look, compared with the one before.
-    pub struct Look {
-        /// Since the beginning.
+    /// A sample, with rates relative to the previous one.
+    pub struct Sample {
+        /// Time since the first sample.
         pub time: Duration,
-        /// Since the look before.
-        pub passed: Duration,
+        /// Time since the previous sample.
+        pub elapsed: Duration,
         pub endpoints: Vec<(Installed, Vec<(Verdict, f64)>)>,
-        /// Those that were there the last time.
+        /// The endpoints that have disappeared since the previous sample.
         pub gone: Vec<Installed>,
     }
 
-    impl Looks {
-        pub fn begin(endpoints: Vec<Installed>) -> Self {
+    impl Sampler {
+        pub fn new(endpoints: Vec<Installed>) -> Self {
             let now = Instant::now();
-            Self { began: now, at: now, endpoints }
+            Self { started: now, sampled_at: now, endpoints }
         }
 
-        pub fn next(&mut self, endpoints: Vec<Installed>) -> Look {
+        pub fn next(&mut self, endpoints: Vec<Installed>) -> Sample {
             let now = Instant::now();
-            let passed = now - self.at;
+            let elapsed = now - self.sampled_at;
             let before = std::mem::replace(&mut self.endpoints, endpoints.clone());
-            self.at = now;
-            let (kept, gone): (Vec<_>, Vec<_>) =
+            self.sampled_at = now;
+            let (remaining, gone): (Vec<_>, Vec<_>) =
                 before.into_iter().partition(|e| endpoints.iter().any(|now| same(e, now)));
             let rated = |e: Installed| {
-                let rates = rates(&e, kept.iter().find(|old| same(old, &e)), passed);
+                let rates = rates(&e, remaining.iter().find(|old| same(old, &e)), elapsed);
                 (e, rates)
             };
-            Look {
-                time: now - self.began,
-                passed,
+            Sample {
+                time: now - self.started,
+                elapsed,
                 endpoints: endpoints.into_iter().map(rated).collect(),
                 gone,
             }
         }
     }
 
-    /// By their programs, whose ids come again only after a very long time.
+    /// Compares endpoints by their program IDs, which the kernel reuses only after wrapping around.
     fn same(a: &Installed, b: &Installed) -> bool {
         let has = |e: &Installed, id| e.attachments.iter().any(|attachment| attachment.program_id == id);
         a.attachments.iter().any(|attachment| has(b, attachment.program_id))
     }
 
-    /// Each counter's growth a second; of an endpoint that is new, since it was opened.
-    fn rates(now: &Installed, before: Option<&Installed>, passed: Duration) -> Vec<(Verdict, f64)> {
-        let was = |verdict: Verdict| {
+    /// Returns each counter's increase per second. A new endpoint's counters start at zero.
+    fn rates(now: &Installed, before: Option<&Installed>, elapsed: Duration) -> Vec<(Verdict, f64)> {
+        let previous = |verdict: Verdict| {
             before.and_then(|e| e.counters.iter().find(|(v, _)| *v == verdict)).map_or(0, |(_, count)| *count)
         };
-        let seconds = passed.as_secs_f64().max(1e-3);
-        now.counters.iter().map(|&(v, count)| (v, count.saturating_sub(was(v)) as f64 / seconds)).collect()
+        let seconds = elapsed.as_secs_f64().max(1e-3);
+        now.counters
+            .iter()
+            .map(|&(v, count)| (v, count.saturating_sub(previous(v)) as f64 / seconds))
+            .collect()
     }
 
-    impl Look {
-        /// A line for people for each endpoint.
+    impl Sample {
+        /// Formats one line per endpoint.
         pub fn text(&self) -> String {
             let mut text = String::new();
             let time = self.time.as_secs_f64();
@@ -107,7 +110,7 @@ mod rates {
                 );
             }
             for (endpoint, rates) in &self.endpoints {
-                let _ = writeln!(text, "{time:>6.1} s  {}; {}", describe(endpoint), counted(rates));
+                let _ = writeln!(text, "{time:>6.1} s  {}; {}", describe(endpoint), format_rates(rates));
             }
             for endpoint in &self.gone {
                 let _ = writeln!(text, "{time:>6.1} s  {}: gone", text::identity(endpoint.identity.as_ref()));
@@ -115,7 +118,6 @@ mod rates {
             text
         }
 
-        /// One document.
         pub fn json(&self, netns: u64) -> Value {
             let endpoint = |(endpoint, rates): &(Installed, Vec<(Verdict, f64)>)| {
                 let mut value = serde_json::to_value(endpoint).expect("numbers and strings serialise");
@@ -127,7 +129,7 @@ mod rates {
                 "schema": 1,
                 "netns": netns,
                 "time_ms": self.time.as_millis() as u64,
-                "passed_ms": self.passed.as_millis() as u64,
+                "passed_ms": self.elapsed.as_millis() as u64,
                 "endpoints": self.endpoints.iter().map(endpoint).collect::<Vec<_>>(),
                 "gone": self.gone,
             })
@@ -139,21 +141,21 @@ mod rates {
             [] => "no owner".to_owned(),
             [first, ..] => format!("pid {}", first.pid),
         };
-        let place = endpoint.attachments.first().map(|a| format!("{} {}, ", a.interface, a.hook.name()));
+        let location = endpoint.attachments.first().map(|a| format!("{} {}, ", a.interface, a.hook.name()));
         format!(
             "{}{}, {owner}: {}",
-            place.unwrap_or_default(),
+            location.unwrap_or_default(),
             text::identity(endpoint.identity.as_ref()),
             text::gate(endpoint.gate.as_ref()),
         )
     }
 
-    fn counted(rates: &[(Verdict, f64)]) -> String {
+    fn format_rates(rates: &[(Verdict, f64)]) -> String {
         let number = |rate: f64| if rate < 10.0 { format!("{rate:.1}") } else { format!("{rate:.0}") };
-        let seen = rates.iter().filter(|(_, rate)| *rate > 0.0);
-        let seen: Vec<_> =
-            seen.map(|(verdict, rate)| format!("{} {}", verdict.name(), number(*rate))).collect();
-        if seen.is_empty() { "no packets".into() } else { format!("per second: {}", seen.join(", ")) }
+        let nonzero = rates.iter().filter(|(_, rate)| *rate > 0.0);
+        let nonzero: Vec<_> =
+            nonzero.map(|(verdict, rate)| format!("{} {}", verdict.name(), number(*rate))).collect();
+        if nonzero.is_empty() { "no packets".into() } else { format!("per second: {}", nonzero.join(", ")) }
     }
 
     #[cfg(test)]
@@ -161,7 +163,7 @@ mod rates {
         use super::*;
         use electrode::inspect::Owners;
 
-        fn at(count: u64) -> Installed {
+        fn endpoint_with_acks(count: u64) -> Installed {
             Installed {
                 attachments: Vec::new(),
                 owners: Owners::default(),
@@ -171,41 +173,42 @@ mod rates {
             }
         }
 
-        fn said(now: u64, before: Option<u64>, passed_ms: u64) -> String {
-            let before = before.map(at);
-            counted(&rates(&at(now), before.as_ref(), Duration::from_millis(passed_ms)))
+        fn formatted(now: u64, before: Option<u64>, elapsed_ms: u64) -> String {
+            let before = before.map(endpoint_with_acks);
+            format_rates(&rates(&endpoint_with_acks(now), before.as_ref(), Duration::from_millis(elapsed_ms)))
         }
 
         #[test]
-        fn a_rate_is_the_difference_a_second() {
-            assert_eq!(said(50, Some(20), 1000), "per second: tx_ack 30");
-            assert_eq!(said(50, Some(20), 100), "per second: tx_ack 300");
-            assert_eq!(said(21, Some(20), 2000), "per second: tx_ack 0.5");
-            assert_eq!(said(20, Some(20), 1000), "no packets");
-            assert_eq!(said(20, None, 1000), "per second: tx_ack 20");
+        fn rate_is_increase_per_second() {
+            assert_eq!(formatted(50, Some(20), 1000), "per second: tx_ack 30");
+            assert_eq!(formatted(50, Some(20), 100), "per second: tx_ack 300");
+            assert_eq!(formatted(21, Some(20), 2000), "per second: tx_ack 0.5");
+            assert_eq!(formatted(20, Some(20), 1000), "no packets");
+            assert_eq!(formatted(20, None, 1000), "per second: tx_ack 20");
         }
 
         #[test]
-        fn a_document_has_totals_and_rates() {
-            let rates = rates(&at(50), Some(&at(20)), Duration::from_millis(500));
-            let look = Look {
+        fn json_has_totals_and_rates() {
+            let rates =
+                rates(&endpoint_with_acks(50), Some(&endpoint_with_acks(20)), Duration::from_millis(500));
+            let sample = Sample {
                 time: Duration::from_secs(2),
-                passed: Duration::from_millis(500),
-                endpoints: vec![(at(50), rates)],
-                gone: vec![at(7)],
+                elapsed: Duration::from_millis(500),
+                endpoints: vec![(endpoint_with_acks(50), rates)],
+                gone: vec![endpoint_with_acks(7)],
             };
-            let json = look.json(4711);
+            let json = sample.json(4711);
             assert_eq!((&json["schema"], &json["netns"]), (&json!(1), &json!(4711)));
             let endpoint = &json["endpoints"][0];
             assert_eq!(endpoint["counters"]["tx_ack"], 50);
             assert_eq!(endpoint["rates"]["tx_ack"], 60.0);
             assert_eq!(json["gone"].as_array().unwrap().len(), 1);
-            assert!(look.text().contains("gone"), "{}", look.text());
+            assert!(sample.text().contains("gone"), "{}", sample.text());
         }
     }
 }
 
-/// Ctrl-C as something to wait for: there is nothing to clean up, but it is no failure either.
+/// Waits for Ctrl-C, so that it ends the command with a success status.
 mod signals {
     use std::io;
     use std::time::Duration;
@@ -228,13 +231,13 @@ mod signals {
             }
         }
 
-        /// Sleeps; true if a signal came.
-        pub fn within(&self, time: Duration) -> bool {
+        /// Sleeps for up to `time`, and returns whether a signal arrived.
+        pub fn wait_timeout(&self, time: Duration) -> bool {
             let time = libc::timespec {
                 tv_sec: time.as_secs() as _,
                 tv_nsec: libc::c_long::from(time.subsec_nanos()),
             };
-            // SAFETY: an initialised set and time; nobody wants the details of the signal.
+            // SAFETY: the set and the timeout are initialised, and the `siginfo` pointer may be null.
             unsafe { libc::sigtimedwait(&raw const self.0, std::ptr::null_mut(), &raw const time) > 0 }
         }
     }

@@ -1,46 +1,46 @@
-//! Whether the members' packets still meet the ingress program, and in a form that it takes. Somebody may take it off, make its
-//! interface again, give the address to another one, or put a program in front that ends the line. Everything works on then, but
-//! slowly: what no program takes, user space does. Programs that are gone are attached again, and those that the address has left
-//! follow it.
+//! Detects that members' packets bypass the ingress program, and reattaches the programs if that helps.
+//!
+//! The program may have been detached, its interface re-created or the address moved. Another program may
+//! also end the chain before it. User space then handles all packets, correctly but more slowly.
 
 use super::Endpoint;
 use super::drops::DropMonitor;
 use crate::abi::Verdict;
 use crate::backend::Reattached;
-use crate::endpoint::open::{may_take_joined, multicast_options};
-use crate::net::{Interface, joins_received};
+use crate::endpoint::open::{may_enable_gro, set_multicast_options};
+use crate::net::{Interface, has_gro};
 use crate::words::GateState;
 
-/// Datagrams of members that met no program before it counts as bypassed: more than what may be under way between two counts.
-const ENOUGH: u64 = 20;
+/// The number of bypassing datagrams that triggers a report. It exceeds what can be in flight between the two counters.
+const BYPASSED_MIN: u64 = 20;
 
-/// Looks in a row at which the program could copy for nobody before that counts: addresses of neighbours take a moment.
-const LOOKS: u32 = 4;
+/// The number of consecutive checks without any next hop that triggers a report. Neighbour resolution takes some time.
+const UNICAST_CHECKS_MIN: u32 = 4;
 
-/// What came by the program, and what came without it.
+/// The packet counts of the ingress program and of user space at the last check.
 #[derive(Debug, Default)]
 pub(super) struct Bypass {
-    judged: u64,
-    heard: u64,
+    processed: u64,
+    received: u64,
     /// The part of `heard` that is not application messages.
     offloadable: u64,
     /// The count of [`Verdict::PassFraming`] at the last check.
     framing: u64,
-    /// Since the program judged anything.
+    /// Datagrams received since the program last processed one.
     missed: u64,
-    /// What it had left to the stack by then, for each of [`UNFIT`].
-    unfit: [u64; UNFIT.len()],
+    /// The counts of [`UNSUPPORTED`] when the program last processed a datagram.
+    unsupported: [u64; UNSUPPORTED.len()],
     reason: Option<String>,
-    /// Looks in a row at which a leader's program could copy for nobody.
-    alone: u32,
+    /// Consecutive checks in which the leader's broadcast program reached no peer.
+    unicast_checks: u32,
     drops: DropMonitor,
 }
 
-/// Packets for this endpoint that the program leaves to the stack because of how they come.
-const UNFIT: [Verdict; 2] = [Verdict::PassHardwareAddress, Verdict::PassFraming];
+/// Verdicts for packets that are for this endpoint, but arrive in a form that the program does not support.
+const UNSUPPORTED: [Verdict; 2] = [Verdict::PassHardwareAddress, Verdict::PassFraming];
 
-/// Whether the verdict is about a packet for this endpoint that the program could use.
-fn is_of_use(verdict: Verdict) -> bool {
+/// Returns whether the verdict shows that the ingress program processed a packet for this endpoint.
+fn is_processed(verdict: Verdict) -> bool {
     !matches!(
         verdict,
         Verdict::PassForeign
@@ -61,61 +61,62 @@ impl Endpoint {
     pub fn bypassed(&self) -> Option<&str> {
         let lost = "broadcasts fall back to unicast: another TC program or filter takes them before the \
              broadcast program runs";
-        let alone = "broadcasts fall back to unicast: every other member is reached through a different interface \
+        let no_next_hop = "broadcasts fall back to unicast: every other member is reached through a different interface \
              or through IPsec";
         let egress = || {
-            let is_alone = self.monitor.bypass.alone >= LOOKS;
-            self.sender.loses_templates().then_some(lost).or_else(|| is_alone.then_some(alone))
+            let reaches_no_peer = self.monitor.bypass.unicast_checks >= UNICAST_CHECKS_MIN;
+            self.sender.loses_templates().then_some(lost).or_else(|| reaches_no_peer.then_some(no_next_hop))
         };
         self.monitor.bypass.reason.as_deref().or_else(egress).or(self.monitor.bypass.drops.report())
     }
 
     /// Returns whether frames from other VLANs could be accepted as members' frames. This is the case if XDP
     /// was requested on an interface with VLAN devices, because NICs strip VLAN tags before XDP.
-    pub fn mistakes_vlans(&self) -> bool {
-        self.path.mistakes_vlans()
+    pub fn accepts_foreign_vlans(&self) -> bool {
+        self.path.accepts_foreign_vlans()
     }
 
-    /// Compares what the program judged with what arrived, where it counts anything.
+    /// Compares the ingress program's counters, if any, with the datagrams that user space received.
     pub(super) fn check_bypass(&mut self) {
         let Some(verdicts) = self.path.verdicts().ok().filter(|verdicts| !verdicts.is_empty()) else {
             return;
         };
-        let count = |is_meant: &dyn Fn(Verdict) -> bool| -> u64 {
-            verdicts.iter().filter(|(verdict, _)| is_meant(*verdict)).map(|(_, n)| n).sum()
+        let count = |include: &dyn Fn(Verdict) -> bool| -> u64 {
+            verdicts.iter().filter(|(verdict, _)| include(*verdict)).map(|(_, n)| n).sum()
         };
-        let judged = count(&is_of_use);
-        let unfit = UNFIT.map(|unfit| count(&|verdict| verdict == unfit));
-        let heard = self.stats.heard.total() - self.stats.heard.outside;
-        let offloadable = heard - self.stats.heard.messages;
+        let processed = count(&is_processed);
+        let unsupported = UNSUPPORTED.map(|unsupported| count(&|verdict| verdict == unsupported));
+        let received = self.stats.heard.total() - self.stats.heard.outside;
+        let offloadable = received - self.stats.heard.messages;
         let framing = count(&|verdict| verdict == Verdict::PassFraming);
-        let copies = self.gate.state() == GateState::Lead && self.path.carriers_met().is_some();
-        let is_alone =
-            copies && !self.monitor.peers(&self.config).is_empty() && self.reached_by_carrier().is_empty();
+        let offloads_broadcast = self.gate.state() == GateState::Lead && self.path.templates_seen().is_some();
+        let reaches_no_peer = offloads_broadcast
+            && !self.monitor.peers(&self.config).is_empty()
+            && self.reached_by_broadcast().is_empty();
         let bypass = &mut self.monitor.bypass;
-        bypass.drops.sample(judged, |dropped| count(&|verdict| verdict == dropped));
+        bypass.drops.sample(processed, |dropped| count(&|verdict| verdict == dropped));
         // Members send messages in GSO batches, which virtual links deliver whole. Messages go to user space in any case.
         let passed_only_messages = framing > bypass.framing && offloadable == bypass.offloadable;
-        if judged > bypass.judged || passed_only_messages {
-            (bypass.missed, bypass.reason, bypass.unfit) = (0, None, unfit);
+        if processed > bypass.processed || passed_only_messages {
+            (bypass.missed, bypass.reason, bypass.unsupported) = (0, None, unsupported);
         } else {
-            bypass.missed += heard - bypass.heard;
+            bypass.missed += received - bypass.received;
         }
-        (bypass.judged, bypass.heard) = (judged, heard);
+        (bypass.processed, bypass.received) = (processed, received);
         (bypass.offloadable, bypass.framing) = (offloadable, framing);
-        bypass.alone = if is_alone { bypass.alone.saturating_add(1) } else { 0 };
-        let is_bypassed = bypass.missed >= ENOUGH;
-        let matters = is_bypassed || self.sender.loses_templates() || is_alone;
-        if matters && let Some(reason) = self.attach_again() {
+        bypass.unicast_checks = if reaches_no_peer { bypass.unicast_checks.saturating_add(1) } else { 0 };
+        let is_bypassed = bypass.missed >= BYPASSED_MIN;
+        let is_degraded = is_bypassed || self.sender.loses_templates() || reaches_no_peer;
+        if is_degraded && let Some(reason) = self.reattach() {
             self.monitor.bypass.reason = Some(reason);
             return;
         }
         if is_bypassed && self.monitor.bypass.reason.is_none() {
-            let comes_as = |at: usize| unfit[at] > self.monitor.bypass.unfit[at];
-            let reason = if comes_as(0) {
+            let has_increased = |index: usize| unsupported[index] > self.monitor.bypass.unsupported[index];
+            let reason = if has_increased(0) {
                 "frames from members are not addressed to the MAC address of this replica's interface, so \
                  the ingress program passes them to the network stack"
-            } else if comes_as(1) {
+            } else if has_increased(1) {
                 "packets from members arrive coalesced (GRO), fragmented or without a checksum, so the \
                  ingress program passes them to the network stack. If receive offload was enabled after \
                  this replica started, restart it"
@@ -128,23 +129,23 @@ impl Endpoint {
         }
     }
 
-    /// Puts programs back that are gone from the interface, or that the address has left, and says so.
-    fn attach_again(&mut self) -> Option<String> {
+    /// Reattaches the programs if they were detached or the address moved, and returns a report.
+    fn reattach(&mut self) -> Option<String> {
         let config = &self.config;
-        let again = self.path.attach_again(&|| Interface::carrying(config))?;
-        Some(self.settle(again))
+        let reattached = self.path.reattach(&|| Interface::for_endpoint(config))?;
+        Some(self.on_reattached(reattached))
     }
 
-    /// Has the socket fit the place where the programs are now. Returns why they are there.
-    fn settle(&mut self, again: Reattached) -> String {
-        if let Some(interface) = &again.to {
-            // Without it templates would still leave by the interface before; then they are lost, which is noticed.
-            let _ = multicast_options(&self.socket, self.config.addr().ip(), interface);
+    /// Adapts the socket to the programs' new interface, and returns the report.
+    fn on_reattached(&mut self, reattached: Reattached) -> String {
+        if let Some(interface) = &reattached.to {
+            // If this fails, broadcast templates go to the old interface. The sender detects their loss.
+            let _ = set_multicast_options(&self.socket, self.config.addr().ip(), interface);
             self.sender.retry_templates();
-            if !may_take_joined(self.choice.hook, joins_received(&interface.name)) {
-                self.socket.take_single();
+            if !may_enable_gro(self.choice.hook, has_gro(&interface.name)) {
+                self.socket.disable_gro();
             }
         }
-        again.reason
+        reattached.reason
     }
 }

@@ -50,7 +50,7 @@ impl DropMonitor {
         }
     }
 
-    /// The cause of steady drops, with advice for the operator.
+    /// Returns the cause of steady drops, with advice for the operator.
     pub fn report(&self) -> Option<&'static str> {
         self.report
     }
@@ -65,7 +65,8 @@ mod tests {
         let mut monitor = DropMonitor::default();
         let has_report = |interval: &usize| {
             let total = drops[..=*interval].iter().sum();
-            monitor.sample(1000 * (*interval as u64 + 1), |asked| if asked == verdict { total } else { 0 });
+            monitor
+                .sample(1000 * (*interval as u64 + 1), |queried| if queried == verdict { total } else { 0 });
             monitor.report().is_some()
         };
         (0..drops.len()).filter(has_report).collect()

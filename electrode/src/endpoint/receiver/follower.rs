@@ -1,7 +1,7 @@
-//! The follower's user-space half: Prepares that no kernel program took (U7, U8).
+//! The follower's handling of Prepares in user space (U7, U8).
 //!
-//! With sockets alone that is every Prepare; with the kernel's help it is what it passed up: gaps, a full
-//! log, a payload beyond the slot. Batches that came too early wait here until those before them are there.
+//! With the UDP backend, all Prepares come here. With eBPF, only those do that follow a gap, find the log
+//! full or exceed a slot. Out-of-order batches are buffered until the gap closes.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -12,14 +12,14 @@ use crate::rules::{self, Append};
 use crate::types::{Epoch, OpNumber, ReplicaId, View};
 use crate::wire::{self, Batch};
 
-/// Batches that may wait for earlier ones; more are dropped and sent again by the leader (L6).
+/// The maximum number of buffered batches. Further ones are dropped, and the leader resends them (L6).
 const EARLY_MAX: usize = 4096;
 
-/// What the follower holds and waits for.
+/// The follower's log position, out-of-order batches and pending acks.
 #[derive(Default)]
 pub(crate) struct Follower {
-    /// Last contiguous op that was handed over.
-    pub held: OpNumber,
+    /// The last op delivered to the caller.
+    pub last_op: OpNumber,
     early: BTreeMap<u64, (Header, Box<[u8]>)>,
     acks: Vec<Header>,
     /// Highest commit number seen in a packet that passed F1 to F4.
@@ -28,46 +28,44 @@ pub(crate) struct Follower {
     reported: Option<OpNumber>,
     /// The early batches up to this op have been checked for gaps between them.
     scanned: OpNumber,
-    /// Batches dropped because too many waited, or cut across what is held.
+    /// Batches dropped because the buffer was full or they partly overlapped the log.
     pub dropped: u64,
-    /// F8: the last op that the caller has acknowledged in this opening, where that is the caller's business
-    /// ([`crate::config::Acks::ByCaller`]).
+    /// With [`crate::config::Acks::ByCaller`], the last op that the caller has acknowledged since the gate opened (F8).
     durable: Option<OpNumber>,
 }
 
 /// What to do with a Prepare that arrived in user space.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(super) enum Arrival {
-    /// The next batch: take the log over, then [`Follower::take`] it.
+    /// The next batch. The caller freezes the kernel log, appends and calls [`Follower::on_appended`].
     Next,
-    /// Answered, kept or dropped; nothing to append.
+    /// The batch was acknowledged as a duplicate, buffered or dropped.
     Done,
 }
 
 impl Follower {
-    /// `acks`: who acknowledges.
     pub fn new(acks: Acks) -> Self {
         Self { durable: (acks == Acks::ByCaller).then_some(OpNumber(0)), ..Self::default() }
     }
 
-    pub fn restart(&mut self, held: OpNumber) {
+    pub fn restart(&mut self, last_op: OpNumber) {
         let durable = self.durable.map(|_| OpNumber(0));
-        *self = Self { held, dropped: self.dropped, durable, ..Self::default() };
+        *self = Self { last_op, dropped: self.dropped, durable, ..Self::default() };
     }
 
-    /// The caller has made ops up to `op` durable.
+    /// Records that the ops up to `op` are durable.
     pub fn make_durable(&mut self, op: OpNumber) {
         self.durable = self.durable.map(|durable| durable.max(op));
     }
 
-    /// What the caller has made durable, if it is the caller that acknowledges.
+    /// Returns the last durable op, or `None` if ops are acknowledged on receipt.
     pub fn durable(&self) -> Option<OpNumber> {
         self.durable
     }
 
-    /// Sorts a Prepare that passed F1 to F4. What the kernel logged has been drained before.
-    pub(super) fn arrive(&mut self, header: &Header, payload: &[u8]) -> Arrival {
-        match rules::position(self.held, header.first(), header.last()) {
+    /// Classifies a Prepare that passed F1 to F4. The kernel log must have been drained.
+    pub(super) fn on_prepare(&mut self, header: &Header, payload: &[u8]) -> Arrival {
+        match rules::position(self.last_op, header.first(), header.last()) {
             Append::New => Arrival::Next,
             Append::Duplicate => {
                 self.ack(*header);
@@ -81,7 +79,7 @@ impl Follower {
                 }
                 Arrival::Done
             }
-            // Batches keep their boundaries (L6), so this is no resend of ours.
+            // A resend keeps its batch boundaries (L6), so a partial overlap is invalid.
             _ => {
                 self.dropped += 1;
                 Arrival::Done
@@ -89,41 +87,40 @@ impl Follower {
         }
     }
 
-    /// The batch is in the caller's log now: acknowledge it (U7), unless a later one's ack says so too.
-    pub fn take(&mut self, header: &Header) {
-        self.held = header.last();
+    /// Records an appended batch and acknowledges it (U7), unless a later ack will cover it.
+    pub fn on_appended(&mut self, header: &Header) {
+        self.last_op = header.last();
         if header.flags & FLAG_ACK_LATER == 0 {
             self.ack(*header);
         }
     }
 
-    /// The early batch that comes next, if it is here.
+    /// Takes the buffered batch that continues the log, if any.
     pub fn next_early(&mut self) -> Option<(Header, Box<[u8]>)> {
         while let Some(entry) = self.early.first_entry() {
-            if *entry.key() > self.held.0 + 1 {
+            if *entry.key() > self.last_op.0 + 1 {
                 break;
             }
             let (header, payload) = entry.remove();
-            if header.first() == self.held.next() {
+            if header.first() == self.last_op.next() {
                 return Some((header, payload));
             }
-            // Held already, through the kernel: that acknowledged it.
+            // The kernel has already logged and acknowledged this batch.
         }
         None
     }
 
-    /// Whether batches wait for earlier ones.
-    pub fn waits_for_gap(&self) -> bool {
+    /// Returns whether any batches are buffered.
+    pub fn has_gap(&self) -> bool {
         !self.early.is_empty()
     }
 
-    /// The op before the first of them.
+    /// Returns the op before the first buffered batch.
     pub fn gap_end(&self) -> Option<OpNumber> {
         self.early.first_key_value().map(|(first, _)| OpNumber(first - 1))
     }
 
-    /// Remembers an ack. Acks are cumulative (F9), so within one round tag the latest says all; rounds with
-    /// tags of their own are answered one by one.
+    /// Queues an ack. Acks are cumulative (F9), so consecutive ones with the same round tag are merged.
     fn ack(&mut self, header: Header) {
         if rules::duplicate(header.last(), self.durable) == Append::NotDurable {
             return;
@@ -142,23 +139,22 @@ impl Follower {
         }
     }
 
-    /// Acks to send now: PrepareOk headers.
+    /// Takes the pending acks, as PrepareOk headers.
     pub fn take_acks(&mut self, me: ReplicaId, incarnation: u32) -> impl Iterator<Item = Header> + '_ {
         self.acks.drain(..).map(move |ack| wire::prepare_ok(&ack, me, incarnation, ack.last()))
     }
 
-    /// A gap that has not been reported: (held, last missing op). Looked for at every poll, for closing one
-    /// may show the next.
+    /// Takes an unreported gap, as the last op before it and its own last op. Closing one gap may reveal the next.
     pub fn take_gap(&mut self) -> Option<(OpNumber, OpNumber)> {
         let missing = self.gap_end()?;
-        if missing <= self.held || self.reported == Some(missing) {
+        if missing <= self.last_op || self.reported == Some(missing) {
             return None;
         }
         self.reported = Some(missing);
-        Some((self.held, missing))
+        Some((self.last_op, missing))
     }
 
-    /// The next unreported gap between two early batches.
+    /// Takes the next unreported gap between two buffered batches.
     pub fn take_later_gap(&mut self) -> Option<RangeInclusive<OpNumber>> {
         self.scanned = self.scanned.max(self.early.values().next()?.0.last());
         for (header, _) in self.early.range(self.scanned.0 + 1..).map(|(_, batch)| batch) {
@@ -171,7 +167,7 @@ impl Follower {
     }
 }
 
-/// The batch that an ack by the caller answers.
+/// The fields of the latest batch that an ack by the caller echoes.
 #[derive(Copy, Clone, Debug, Default)]
 pub(super) struct LastBatch {
     view: View,
@@ -180,12 +176,12 @@ pub(super) struct LastBatch {
 }
 
 impl LastBatch {
-    pub fn note(&mut self, view: View, round_tag: u64, leader_epoch: Epoch) {
+    pub fn record(&mut self, view: View, round_tag: u64, leader_epoch: Epoch) {
         *self = Self { view, round_tag, leader_epoch };
     }
 
-    /// Whether a batch of this view was logged.
-    pub fn is_of(&self, view: View) -> bool {
+    /// Returns whether a batch of this view was logged.
+    pub fn is_in_view(&self, view: View) -> bool {
         self.view == view && self.leader_epoch != Epoch(0)
     }
 
@@ -223,46 +219,46 @@ mod tests {
     }
 
     #[test]
-    fn early_batches_wait_and_follow_in_order() {
+    fn early_batches_are_delivered_in_order() {
         let mut f = Follower::default();
-        assert_eq!(f.arrive(&prepare(3, 4, 0), b""), Arrival::Done);
-        assert_eq!(f.arrive(&prepare(5, 5, 0), b""), Arrival::Done);
+        assert_eq!(f.on_prepare(&prepare(3, 4, 0), b""), Arrival::Done);
+        assert_eq!(f.on_prepare(&prepare(5, 5, 0), b""), Arrival::Done);
         assert_eq!(f.take_gap(), Some((OpNumber(0), OpNumber(2))));
         assert!(acked(&mut f).is_empty(), "nothing is acknowledged over a gap");
-        assert_eq!(f.arrive(&prepare(1, 2, 0), b""), Arrival::Next);
-        f.take(&prepare(1, 2, 0));
+        assert_eq!(f.on_prepare(&prepare(1, 2, 0), b""), Arrival::Next);
+        f.on_appended(&prepare(1, 2, 0));
         let mut lasts = vec![];
         while let Some((h, _)) = f.next_early() {
             lasts.push(h.last().0);
-            f.take(&h);
+            f.on_appended(&h);
         }
         assert_eq!(lasts, [4, 5]);
         assert_eq!(acked(&mut f), [5], "one cumulative ack");
-        assert!(!f.waits_for_gap());
+        assert!(!f.has_gap());
     }
 
     #[test]
-    fn where_the_caller_acknowledges_only_durable_duplicates_are_answered() {
+    fn caller_acks_cover_only_durable_duplicates() {
         let mut f = Follower::new(Acks::ByCaller);
         for op in 1..=3 {
-            f.take(&prepare(op, op, 0));
+            f.on_appended(&prepare(op, op, 0));
         }
         f.make_durable(OpNumber(2));
         assert!(acked(&mut f).is_empty());
-        f.arrive(&prepare(2, 2, 0), b"");
-        f.arrive(&prepare(3, 3, 0), b"");
-        assert_eq!(acked(&mut f), [2], "an ack beyond does not swallow the one that may be sent");
+        f.on_prepare(&prepare(2, 2, 0), b"");
+        f.on_prepare(&prepare(3, 3, 0), b"");
+        assert_eq!(acked(&mut f), [2], "op 3 must not suppress the ack of op 2");
     }
 
     #[test]
-    fn a_gap_behind_a_gap_is_reported_too() {
+    fn closing_a_gap_reports_the_next() {
         let mut f = Follower::default();
-        f.arrive(&prepare(2, 2, 0), b"");
-        f.arrive(&prepare(5, 5, 0), b"");
+        f.on_prepare(&prepare(2, 2, 0), b"");
+        f.on_prepare(&prepare(5, 5, 0), b"");
         assert_eq!(f.take_gap(), Some((OpNumber(0), OpNumber(1))));
-        f.take(&prepare(1, 1, 0));
+        f.on_appended(&prepare(1, 1, 0));
         let (two, _) = f.next_early().unwrap();
-        f.take(&two);
+        f.on_appended(&two);
         assert_eq!(f.take_gap(), Some((OpNumber(2), OpNumber(4))));
     }
 
@@ -272,7 +268,7 @@ mod tests {
         for (first, last, gap) in
             [(2, 3, None), (4, 4, None), (7, 8, Some((5, 6))), (5, 5, None), (10, 10, Some((9, 9)))]
         {
-            f.arrive(&prepare(first, last, 0), b"");
+            f.on_prepare(&prepare(first, last, 0), b"");
             assert_eq!(f.take_later_gap().map(|gap| (gap.start().0, gap.end().0)), gap);
             assert_eq!(f.take_later_gap(), None);
         }
@@ -281,9 +277,9 @@ mod tests {
     #[test]
     fn a_gap_is_reported_once() {
         let mut f = Follower::default();
-        f.arrive(&prepare(3, 3, 0), b"");
+        f.on_prepare(&prepare(3, 3, 0), b"");
         assert!(f.take_gap().is_some());
-        f.arrive(&prepare(4, 4, 0), b"");
+        f.on_prepare(&prepare(4, 4, 0), b"");
         assert_eq!(f.take_gap(), None);
     }
 
@@ -291,7 +287,7 @@ mod tests {
     fn rounds_with_their_own_tags_get_their_own_acks() {
         let mut f = Follower::default();
         for op in 1..=3 {
-            f.take(&prepare(op, op, op));
+            f.on_appended(&prepare(op, op, op));
         }
         assert_eq!(acked(&mut f), [1, 2, 3]);
     }
@@ -300,9 +296,9 @@ mod tests {
     fn duplicates_are_acknowledged_and_overlaps_dropped() {
         let mut f = Follower::default();
         f.restart(OpNumber(10));
-        f.arrive(&prepare(9, 10, 0), b"");
+        f.on_prepare(&prepare(9, 10, 0), b"");
         assert_eq!(acked(&mut f), [10]);
-        f.arrive(&prepare(10, 11, 0), b"");
+        f.on_prepare(&prepare(10, 11, 0), b"");
         assert!(acked(&mut f).is_empty());
         assert_eq!(f.dropped, 1);
     }

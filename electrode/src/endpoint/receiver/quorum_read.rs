@@ -23,23 +23,26 @@ impl Endpoint {
     ///
     /// [`Error::Role`](crate::Error::Role) if the endpoint is not following.
     #[doc(alias = "quorum_read")]
-    pub fn ask_tails(&mut self, number: u64, targets: ReplicaSet) -> Result<OpNumber> {
+    pub fn request_tails(&mut self, number: u64, targets: ReplicaSet) -> Result<OpNumber> {
         self.gate.require(GateState::Follow, "asking for tails")?;
         let targets = targets.intersection(self.monitor.peers(&self.config));
-        self.queue_each(&[(self.sender.origin().ask_tail(self.gate.view(), number, targets), &[])], targets);
+        self.queue_unicast(
+            &[(self.sender.origin().ask_tail(self.gate.view(), number, targets), &[])],
+            targets,
+        );
         Ok(self.tail())
     }
 
-    /// Last op that is held, here or in the kernel.
+    /// Returns the last op in the log, including the kernel's part.
     fn tail(&self) -> OpNumber {
-        self.receiver.follower.held.max(match self.gate.state() {
+        self.receiver.follower.last_op.max(match self.gate.state() {
             GateState::Lead => self.leader.sent(),
             _ if self.path.appends() => self.path.tail(),
             _ => OpNumber(0),
         })
     }
 
-    /// A question that no program took, or an answer, of this view.
+    /// Handles an AskTail or Tail of the current view.
     pub(super) fn on_tail(
         &mut self,
         kind: Kind,
@@ -47,7 +50,7 @@ impl Endpoint {
         from: SocketAddr,
         f: &mut dyn FnMut(Event<'_>),
     ) -> std::result::Result<(), Verdict> {
-        // A leader's tail is known to its process alone.
+        // A leader responds too, but only from user space: its kernel does not know the tail.
         if (kind, self.gate.state()) != (Kind::AskTail, GateState::Lead) {
             rules::admit_gate(kind, self.gate.state())?;
         }
@@ -56,7 +59,7 @@ impl Endpoint {
         let sender = rules::admit_peer(me, &self.config.members, expected, header, from)?;
         if kind == Kind::AskTail {
             let tail = wire::tail(header, me, incarnation, self.tail());
-            self.queue_each(&[(tail, &[])], ReplicaSet::EMPTY.with(sender));
+            self.queue_unicast(&[(tail, &[])], ReplicaSet::EMPTY.with(sender));
         } else if header.first.get() == u64::from(incarnation) && header.targets.get() == 1 << me.0 {
             f(Event::Tail {
                 view: self.gate.view(),

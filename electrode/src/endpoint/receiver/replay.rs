@@ -1,105 +1,103 @@
-//! U9: who has been heard saying what, so that a heartbeat is something new.
+//! Replay protection: only a packet with new information counts as a heartbeat (U9).
 //!
-//! Packets come twice, late, or again from somebody who kept them, and with keys an old one has a right tag for
-//! ever. For agreement that makes no difference; but a dead leader would live for as long as somebody sends its old
-//! packets, and a leader that nobody answers would believe that it is heard.
+//! Packets can be duplicated, delayed or replayed, and their tags never expire. That does not affect
+//! agreement. But replays could make a dead leader appear alive, or make an isolated leader believe that it
+//! has followers.
 //!
-//! A member counts its Commits and its messages together, for as long as it lives. So whatever counts less than a
-//! message that was heard of this incarnation left before it: what was captured earlier is known for old also by a process
-//! that has only just started, or only just opened its gate, and was not there to hear it.
+//! Each incarnation of a member numbers its Commits and messages in one sequence. One recent message thus
+//! marks all earlier Commits as old, even for a receiver that has just started or just opened its gate.
 
 use std::cmp::Ordering;
 
 use crate::abi::{Header, MEMBERS_MAX};
-use crate::backend::Heard;
-use crate::rules::{News, news};
+use crate::backend::LeaderProgress;
+use crate::rules::{Progress, progress};
 use crate::types::{OpNumber, ReplicaId};
 
-/// What was heard: of the view's leader, in packets that reached user space and in those that the kernel took, and
-/// of every member's messages.
+/// The highest numbers received from the leader, by the kernel or user space, and in each member's messages.
 #[derive(Debug, Default)]
 pub(super) struct ReplayGuard {
-    leader: Heard,
-    /// Highest count of each member's messages in its present incarnation.
+    leader: LeaderProgress,
+    /// The highest sequence number in messages from each member's expected incarnation.
     messages: [u64; MEMBERS_MAX],
-    /// Of each member, the latest incarnation that was heard and is not the present one.
-    strangers: [Stranger; MEMBERS_MAX],
+    /// The latest unexpected incarnation of each member.
+    unexpected: [Unexpected; MEMBERS_MAX],
 }
 
-/// An incarnation of a member that does not count, or not yet.
+/// An incarnation that has not been accepted, at least not yet.
 #[derive(Copy, Clone, Debug, Default)]
-struct Stranger {
+struct Unexpected {
     incarnation: u32,
-    /// Highest count of its messages.
-    count: u64,
+    /// The highest sequence number in its messages.
+    seq: u64,
 }
 
 impl ReplayGuard {
-    pub fn leader(&self) -> Heard {
+    pub fn leader(&self) -> LeaderProgress {
         self.leader
     }
 
-    /// The gate opens for `leader`. In the view that it was open in before, what was heard stays.
+    /// Called when the gate opens. The leader's progress is kept if the view is unchanged.
     pub fn open(&mut self, same_view: bool, leader: ReplicaId, last_op: OpNumber) {
         if !same_view {
-            self.leader = Heard::default();
+            self.leader = LeaderProgress::default();
         }
-        // What is held was heard of, and a Commit that left before a message was overtaken by it.
+        // Ops in the log are not new, nor are Commits sent before the leader's latest message.
         self.leader.op = self.leader.op.max(last_op);
         self.leader.count = self.leader.count.max(self.messages[leader.index()]);
     }
 
-    /// What the kernel heard counts too.
-    pub fn keep(&mut self, kernel: Heard) {
+    /// Merges the progress that the kernel saw.
+    pub fn merge(&mut self, kernel: LeaderProgress) {
         self.leader.op = self.leader.op.max(kernel.op);
         self.leader.count = self.leader.count.max(kernel.count);
     }
 
-    /// A member has a new incarnation now, which counts anew; what was heard of it before it was known stays heard.
-    pub fn introduce(&mut self, member: ReplicaId, incarnation: u32, leads: bool) {
-        let Stranger { incarnation: heard, count } = self.strangers[member.index()];
-        let count = if heard == incarnation { count } else { 0 };
-        self.messages[member.index()] = count;
-        if leads {
-            self.leader.count = count;
+    /// Switches to a member's new incarnation, continuing from any sequence number already received from it.
+    pub fn set_incarnation(&mut self, member: ReplicaId, incarnation: u32, is_leader: bool) {
+        let Unexpected { incarnation: seen, seq } = self.unexpected[member.index()];
+        let seq = if seen == incarnation { seq } else { 0 };
+        self.messages[member.index()] = seq;
+        if is_leader {
+            self.leader.count = seq;
         }
     }
 
-    /// Notes a message of an incarnation that is not the member's present one; whether it is newer than all before it. Of the
-    /// latest incarnation alone, so that nobody makes us forget it with what an earlier one said. The incarnation may be met in the
-    /// same burst of datagrams, before anybody could tell us.
-    pub fn is_new_of_stranger(&mut self, member: ReplicaId, incarnation: u32, count: u64) -> bool {
-        let known = &mut self.strangers[member.index()];
+    /// Records a message from an unexpected incarnation, and returns whether it is the newest. Such messages
+    /// arrive before the caller can accept the incarnation. Only the latest one is tracked, so replaying an
+    /// older incarnation cannot reset the state.
+    pub fn is_new_from_unexpected(&mut self, member: ReplicaId, incarnation: u32, seq: u64) -> bool {
+        let known = &mut self.unexpected[member.index()];
         match incarnation.cmp(&known.incarnation) {
             Ordering::Greater => {
-                *known = Stranger { incarnation, count };
+                *known = Unexpected { incarnation, seq };
                 true
             }
-            Ordering::Equal => grows(&mut known.count, count),
+            Ordering::Equal => raise(&mut known.seq, seq),
             Ordering::Less => false,
         }
     }
 
-    /// Notes a Prepare or Commit of the leader; whether it says anything new.
-    pub fn is_new_of_leader(&mut self, header: &Header) -> bool {
-        match news(header) {
-            News::Op(op) => grows(&mut self.leader.op, op),
-            News::Count(count) => grows(&mut self.leader.count, count),
+    /// Records a Prepare or Commit from the leader, and returns whether it is new.
+    pub fn is_new_from_leader(&mut self, header: &Header) -> bool {
+        match progress(header) {
+            Progress::Op(op) => raise(&mut self.leader.op, op),
+            Progress::Count(seq) => raise(&mut self.leader.count, seq),
         }
     }
 
-    /// Notes a member's message; whether it is newer than all before it.
-    pub fn is_new_message(&mut self, member: ReplicaId, count: u64) -> bool {
-        grows(&mut self.messages[member.index()], count)
+    /// Records a member's message, and returns whether it is the newest.
+    pub fn is_new_message(&mut self, member: ReplicaId, seq: u64) -> bool {
+        raise(&mut self.messages[member.index()], seq)
     }
 }
 
-fn grows<T: Ord>(highest: &mut T, value: T) -> bool {
-    let grows = value > *highest;
-    if grows {
+fn raise<T: Ord>(highest: &mut T, value: T) -> bool {
+    let raise = value > *highest;
+    if raise {
         *highest = value;
     }
-    grows
+    raise
 }
 
 #[cfg(test)]
@@ -116,78 +114,78 @@ mod tests {
         LEADER.prepare(&batch, OpNumber(0), ReplicaSet::EMPTY, 0)
     }
 
-    fn commit(count: u64) -> Header {
+    fn commit(seq: u64) -> Header {
         let header = LEADER.commit(View(0), Epoch(1), OpNumber(7), ReplicaSet::EMPTY);
-        Header { round_tag: count.into(), ..header }
+        Header { round_tag: seq.into(), ..header }
     }
 
     #[test]
-    fn the_same_again_is_no_sign_of_life() {
+    fn duplicate_does_not_count_as_heartbeat() {
         let mut replay = ReplayGuard::default();
         replay.open(false, ReplicaId(0), OpNumber(5));
-        let mut heard = |header: &Header| replay.is_new_of_leader(header);
-        assert!(!heard(&prepare(5)), "held when the view began");
-        assert!(heard(&prepare(7)), "ahead of a gap");
-        assert!(!heard(&prepare(7)) && !heard(&prepare(6)), "again, and what closes the gap");
-        assert!(heard(&commit(1)) && !heard(&commit(1)));
-        assert!(heard(&commit(4)) && !heard(&commit(3)), "overtaken");
-        assert!(heard(&prepare(8)));
+        let mut is_new = |header: &Header| replay.is_new_from_leader(header);
+        assert!(!is_new(&prepare(5)), "already in the log");
+        assert!(is_new(&prepare(7)), "ahead of a gap");
+        assert!(!is_new(&prepare(7)) && !is_new(&prepare(6)), "a duplicate and an earlier op");
+        assert!(is_new(&commit(1)) && !is_new(&commit(1)));
+        assert!(is_new(&commit(4)) && !is_new(&commit(3)), "overtaken");
+        assert!(is_new(&prepare(8)));
     }
 
-    /// Otherwise freezing on a suspicion and opening again would make all that was kept new.
+    /// Otherwise, freezing after a leader timeout and reopening would make captured packets fresh again.
     #[test]
-    fn another_opening_of_the_same_view_makes_nothing_new() {
+    fn reopening_in_same_view_keeps_state() {
         let mut replay = ReplayGuard::default();
         replay.open(false, ReplicaId(0), OpNumber(5));
-        replay.keep(Heard { op: OpNumber(8), count: 3 });
+        replay.merge(LeaderProgress { op: OpNumber(8), count: 3 });
         replay.open(true, ReplicaId(0), OpNumber(6));
-        assert!(!replay.is_new_of_leader(&prepare(8)) && !replay.is_new_of_leader(&commit(3)));
-        assert!(replay.is_new_of_leader(&prepare(9)) && replay.is_new_of_leader(&commit(4)));
+        assert!(!replay.is_new_from_leader(&prepare(8)) && !replay.is_new_from_leader(&commit(3)));
+        assert!(replay.is_new_from_leader(&prepare(9)) && replay.is_new_from_leader(&commit(4)));
         replay.open(false, ReplicaId(0), OpNumber(6));
-        assert!(replay.is_new_of_leader(&prepare(8)) && replay.is_new_of_leader(&commit(1)));
+        assert!(replay.is_new_from_leader(&prepare(8)) && replay.is_new_from_leader(&commit(1)));
     }
 
     #[test]
-    fn a_member_in_another_life_counts_anew() {
+    fn new_incarnation_restarts_sequence() {
         let mut replay = ReplayGuard::default();
         assert!(replay.is_new_message(ReplicaId(2), 9) && !replay.is_new_message(ReplicaId(2), 9));
-        assert!(replay.is_new_message(ReplicaId(1), 1), "each for itself");
-        assert!(replay.is_new_of_leader(&commit(5)));
-        replay.introduce(ReplicaId(2), 7, false);
+        assert!(replay.is_new_message(ReplicaId(1), 1), "sequences are per member");
+        assert!(replay.is_new_from_leader(&commit(5)));
+        replay.set_incarnation(ReplicaId(2), 7, false);
         assert!(replay.is_new_message(ReplicaId(2), 1) && !replay.is_new_message(ReplicaId(1), 1));
-        assert!(!replay.is_new_of_leader(&commit(5)), "another one's life");
-        replay.introduce(ReplicaId(0), 7, true);
-        assert!(replay.is_new_of_leader(&commit(1)));
+        assert!(!replay.is_new_from_leader(&commit(5)), "the leader did not restart");
+        replay.set_incarnation(ReplicaId(0), 7, true);
+        assert!(replay.is_new_from_leader(&commit(1)));
     }
 
-    /// Somebody kept the leader's Commits; a replica that restarts, or opens for another view, was not there.
+    /// A replica that restarts or changes view has never seen the Commits that an attacker replays.
     #[test]
-    fn a_commit_that_left_before_a_message_is_old() {
+    fn commit_older_than_a_message_is_stale() {
         let mut replay = ReplayGuard::default();
-        replay.introduce(ReplicaId(0), 7, false);
+        replay.set_incarnation(ReplicaId(0), 7, false);
         assert!(replay.is_new_message(ReplicaId(0), 20) && replay.is_new_message(ReplicaId(1), 90));
         replay.open(false, ReplicaId(0), OpNumber(5));
-        assert!(!replay.is_new_of_leader(&commit(1)) && !replay.is_new_of_leader(&commit(19)));
-        assert!(replay.is_new_of_leader(&commit(21)));
+        assert!(!replay.is_new_from_leader(&commit(1)) && !replay.is_new_from_leader(&commit(19)));
+        assert!(replay.is_new_from_leader(&commit(21)));
         assert!(replay.is_new_message(ReplicaId(0), 40));
         replay.open(true, ReplicaId(0), OpNumber(5));
-        assert!(!replay.is_new_of_leader(&commit(39)), "nor in another opening of the same view");
+        assert!(!replay.is_new_from_leader(&commit(39)), "after reopening in the same view");
     }
 
-    /// The message by which a member is introduced comes before it is known, and those before it are old.
+    /// The handshake message arrives before its incarnation is accepted, and marks all earlier messages as old.
     #[test]
-    fn what_was_heard_of_a_life_before_it_was_known_stays_heard() {
+    fn sequence_is_tracked_before_incarnation_is_accepted() {
         let mut replay = ReplayGuard::default();
-        assert!(replay.is_new_of_stranger(ReplicaId(2), 7, 30));
-        assert!(!replay.is_new_of_stranger(ReplicaId(2), 7, 12));
-        // An earlier incarnation, which somebody plays back to make us forget.
-        assert!(!replay.is_new_of_stranger(ReplicaId(2), 6, 99));
-        replay.introduce(ReplicaId(2), 7, true);
+        assert!(replay.is_new_from_unexpected(ReplicaId(2), 7, 30));
+        assert!(!replay.is_new_from_unexpected(ReplicaId(2), 7, 12));
+        // Replaying an earlier incarnation does not reset the state.
+        assert!(!replay.is_new_from_unexpected(ReplicaId(2), 6, 99));
+        replay.set_incarnation(ReplicaId(2), 7, true);
         assert!(!replay.is_new_message(ReplicaId(2), 30) && replay.is_new_message(ReplicaId(2), 31));
-        assert!(!replay.is_new_of_leader(&commit(30)) && replay.is_new_of_leader(&commit(31)));
-        // Another incarnation counts for itself.
-        assert!(replay.is_new_of_stranger(ReplicaId(2), 8, 3));
-        replay.introduce(ReplicaId(2), 9, false);
+        assert!(!replay.is_new_from_leader(&commit(30)) && replay.is_new_from_leader(&commit(31)));
+        // Each incarnation has its own sequence.
+        assert!(replay.is_new_from_unexpected(ReplicaId(2), 8, 3));
+        replay.set_incarnation(ReplicaId(2), 9, false);
         assert!(replay.is_new_message(ReplicaId(2), 1));
     }
 }

@@ -8,28 +8,28 @@ use std::ops::Range;
 use zerocopy::IntoBytes;
 
 use super::{Endpoint, Round};
-use crate::abi::{FLAG_ACK_LATER, FLAG_FILLED, HEADER_BYTES, Header, JUMBO_MTU, TRAIN_MAX};
+use crate::abi::{FLAG_ACK_LATER, FLAG_PADDED, GSO_SEGMENTS_MAX, HEADER_BYTES, Header, JUMBO_MTU};
 use crate::config::{Backend, Hook, UdpSend};
-use crate::net::socket::JOINED_BYTES_MAX;
+use crate::net::socket::GSO_BYTES_MAX;
 use crate::types::{OpNumber, ReplicaSet};
 
-/// Of a datagram at most this part means nothing.
-const FILLED_PART: usize = 4;
-static FILLING: [u8; JUMBO_MTU / FILLED_PART] = [0; _];
+/// At most a quarter of a datagram is padding.
+const PADDING_DIVISOR: usize = 4;
+static PADDING: [u8; JUMBO_MTU / PADDING_DIVISOR] = [0; _];
 
 /// A header and its payload.
 pub(super) type Datagram<'a> = (Header, &'a [u8]);
 
-/// Of their payloads.
-pub(super) fn longest(datagrams: &[Datagram<'_>]) -> usize {
+/// Returns the length of the longest payload.
+pub(super) fn max_payload_len(datagrams: &[Datagram<'_>]) -> usize {
     datagrams.iter().map(|(_, payload)| payload.len()).max().unwrap_or(0)
 }
 
 /// One datagram, or those of a GSO batch, in the socket's arena.
 pub(super) struct Packet {
     pub all: Range<usize>,
-    /// Length of each but the last.
-    pub each: usize,
+    /// The length of every datagram except the last.
+    pub segment_len: usize,
     pub last: Range<usize>,
 }
 
@@ -41,62 +41,61 @@ struct Segment {
     payload: Range<usize>,
 }
 
-/// The Prepares that wait for more, and what became of those before them.
+/// The GSO batch being built, and the failed copies of earlier batches.
 #[derive(Debug, Default)]
 pub(super) struct GsoBatch {
     is_on: bool,
     segments: Vec<Segment>,
     payloads: Vec<u8>,
-    /// Rounds that templates take with the next flush, each behind the first round of its GSO batch.
-    carried: Vec<(OpNumber, OpNumber)>,
-    /// Who has missed them, until that is told.
+    /// The rounds in queued templates, as pairs of a batch's first round and one of its rounds.
+    in_templates: Vec<(OpNumber, OpNumber)>,
+    /// The peers that missed each round, until the caller takes them.
     missed: BTreeMap<OpNumber, ReplicaSet>,
 }
 
 impl GsoBatch {
-    fn longest(&self) -> usize {
+    fn max_payload_len(&self) -> usize {
         self.segments.iter().map(|segment| segment.payload.len()).max().unwrap_or(0)
     }
 
-    /// Whether a round with such a payload can be the next one. The last one may be as short as it likes.
-    fn takes(&self, round: &Round, bytes: usize) -> bool {
-        let Some(Segment { round: before, .. }) = self.segments.last() else { return true };
-        let each = HEADER_BYTES + self.longest().max(bytes);
-        (before.last.next(), before.targets) == (round.first, round.targets)
-            && self.segments.len() < TRAIN_MAX.min(JOINED_BYTES_MAX / each)
-            && self
-                .segments
-                .iter()
-                .all(|segment| each - HEADER_BYTES - segment.payload.len() <= each / FILLED_PART)
+    /// Returns whether a round with a payload of `bytes` can be appended. The last segment needs no padding.
+    fn accepts(&self, round: &Round, bytes: usize) -> bool {
+        let Some(Segment { round: previous, .. }) = self.segments.last() else { return true };
+        let segment_len = HEADER_BYTES + self.max_payload_len().max(bytes);
+        (previous.last.next(), previous.targets) == (round.first, round.targets)
+            && self.segments.len() < GSO_SEGMENTS_MAX.min(GSO_BYTES_MAX / segment_len)
+            && self.segments.iter().all(|segment| {
+                segment_len - HEADER_BYTES - segment.payload.len() <= segment_len / PADDING_DIVISOR
+            })
     }
 }
 
 impl Endpoint {
     /// Returns whether this endpoint handles GSO batches of Prepares as fast as single ones. Only generic XDP
     /// does not, because it cannot see segment boundaries. The leader needs this for
-    /// [`Endpoint::send_trains`].
+    /// [`Endpoint::set_gso`].
     #[doc(alias = "GSO", alias = "GRO")]
-    pub fn takes_trains(&self) -> bool {
+    pub fn supports_gso(&self) -> bool {
         self.choice.hook != Hook::XdpGeneric.name()
     }
 
     /// Enables or disables GSO: Prepares of similar length that are queued together are sent as one packet,
     /// which the device segments. A batch costs little more than one Prepare.
     ///
-    /// Enable it only if all followers [support it](Endpoint::takes_trains). Others, including those at
+    /// Enable it only if all followers [support it](Endpoint::supports_gso). Others, including those at
     /// version 0.1.0, may lose Prepares of a batch, which must then be [resent](Endpoint::resend).
     #[doc(alias = "GSO")]
-    pub fn send_trains(&mut self, on: bool) {
-        self.sender.gso.is_on = on && self.config.backend != Backend::Udp(UdpSend::Sendto);
+    pub fn set_gso(&mut self, enabled: bool) {
+        self.sender.gso.is_on = enabled && self.config.backend != Backend::Udp(UdpSend::Sendto);
     }
 
-    /// Keeps a Prepare for the GSO batch, if it may be part of one.
+    /// Adds a Prepare to the GSO batch. Returns `false` if it is not eligible.
     pub(super) fn add_to_gso_batch(&mut self, round: &Round, header: Header, payload: &[u8]) -> bool {
-        // Only the last of a GSO batch is acknowledged.
-        if !self.sender.gso.is_on || round.independent || payload.len() > self.payload_bytes_whole() {
+        // An independent round needs its own ack, but only a batch's last Prepare gets one.
+        if !self.sender.gso.is_on || round.independent || payload.len() > self.path_payload_bytes() {
             return false;
         }
-        if !self.sender.gso.takes(round, payload.len()) {
+        if !self.sender.gso.accepts(round, payload.len()) {
             self.queue_gso_batch();
         }
         let GsoBatch { segments, payloads, .. } = &mut self.sender.gso;
@@ -105,30 +104,31 @@ impl Endpoint {
             header,
             payload: payloads.len()..payloads.len() + payload.len(),
         });
-        assert!(segments.len() <= TRAIN_MAX, "F12: a GSO batch has too many segments");
+        assert!(segments.len() <= GSO_SEGMENTS_MAX, "F12: a GSO batch has too many segments");
         payloads.extend_from_slice(payload);
         true
     }
 
-    /// Queues what waits: before anything else is, so that all leaves in its order.
+    /// Queues the pending batch. Call this before queueing anything else, to preserve the order.
     #[inline]
     pub(crate) fn queue_gso_batch(&mut self) {
         if self.sender.gso.segments.is_empty() {
             return;
         }
         let mut batch = std::mem::take(&mut self.sender.gso);
-        let prepares: [Datagram<'_>; TRAIN_MAX] = std::array::from_fn(|nth| {
+        let prepares: [Datagram<'_>; GSO_SEGMENTS_MAX] = std::array::from_fn(|nth| {
             let segment = batch.segments.get(nth).unwrap_or(&batch.segments[0]);
             (segment.header, &batch.payloads[segment.payload.clone()])
         });
-        // The way may have become narrower since they came.
-        let together = if batch.longest() <= self.payload_bytes_whole() { TRAIN_MAX } else { 1 };
-        for (segments, prepares) in batch.segments.chunks(together).zip(prepares.chunks(together)) {
+        // The path MTU may have shrunk since the Prepares were added.
+        let per_packet =
+            if batch.max_payload_len() <= self.path_payload_bytes() { GSO_SEGMENTS_MAX } else { 1 };
+        for (segments, prepares) in batch.segments.chunks(per_packet).zip(prepares.chunks(per_packet)) {
             let (first, last) = (segments[0].round, segments[segments.len() - 1].round.last);
             if self.queue_prepares(&Round { last, ..first }, &prepares[..segments.len()])
                 && segments.len() > 1
             {
-                batch.carried.extend(segments.iter().map(|segment| (first.last, segment.round.last)));
+                batch.in_templates.extend(segments.iter().map(|segment| (first.last, segment.round.last)));
             }
         }
         batch.segments.clear();
@@ -136,11 +136,11 @@ impl Endpoint {
         self.sender.gso = batch;
     }
 
-    /// L7, after a flush: the program notes in a GSO batch's first round who has missed it, which holds for all.
-    pub(super) fn note_missed_batches(&mut self) {
-        let GsoBatch { carried, missed, .. } = &mut self.sender.gso;
+    /// Collects failed copies after a flush (L7). The program records them only in a batch's first round.
+    pub(super) fn collect_missed(&mut self) {
+        let GsoBatch { in_templates, missed, .. } = &mut self.sender.gso;
         let mut peers = ReplicaSet::EMPTY;
-        for (first, op) in carried.drain(..) {
+        for (first, op) in in_templates.drain(..) {
             if op == first {
                 peers = self.path.take_missed(first);
             }
@@ -148,7 +148,7 @@ impl Endpoint {
                 missed.insert(op, peers);
             }
         }
-        // Of a caller who never asks.
+        // Bounds the memory if the caller never takes them.
         while missed.len() > self.config.quorum_window as usize {
             missed.pop_first();
         }
@@ -156,19 +156,19 @@ impl Endpoint {
 
     /// Stages one datagram, or those of a GSO batch, for these targets, and counts them as sent.
     pub(super) fn stage_packet(&mut self, datagrams: &[Datagram<'_>], targets: ReplicaSet) -> Packet {
-        let (longest, mut start, mut last) = (longest(datagrams), None, 0..0);
+        let (longest, mut start, mut last) = (max_payload_len(datagrams), None, 0..0);
         for (nth, (header, payload)) in (1..).zip(datagrams) {
             let mut header = Header { targets: targets.mask().into(), ..*header };
-            let mut filling = &FILLING[..0];
+            let mut padding = &PADDING[..0];
             if nth < datagrams.len() {
-                filling = &FILLING[..longest - payload.len()];
-                header.flags |= FLAG_ACK_LATER | if filling.is_empty() { 0 } else { FLAG_FILLED };
+                padding = &PADDING[..longest - payload.len()];
+                header.flags |= FLAG_ACK_LATER | if padding.is_empty() { 0 } else { FLAG_PADDED };
             }
-            last = self.socket.stage(&[header.as_bytes(), payload, filling]);
+            last = self.socket.stage(&[header.as_bytes(), payload, padding]);
             start.get_or_insert(last.start);
-            self.note_sent(&header, targets);
+            self.count_sent(&header, targets);
         }
-        Packet { all: start.unwrap_or(0)..last.end, each: HEADER_BYTES + longest, last }
+        Packet { all: start.unwrap_or(0)..last.end, segment_len: HEADER_BYTES + longest, last }
     }
 
     /// Returns the peers that the broadcast of the round ending at `op` missed (L7). Each is reported once.
@@ -184,18 +184,18 @@ mod tests {
     use crate::types::{ReplicaId, View};
 
     #[test]
-    fn a_group_of_one_keeps_nothing_of_its_trains() {
+    fn single_member_group_retains_no_batches() {
         let free = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let mut config = EndpointConfig::new(vec![free], ReplicaId(0));
         config.backend = Backend::Udp(UdpSend::Mmsg);
-        let mut alone = Endpoint::open(config).unwrap();
-        alone.gate().lead(View(0), OpNumber(0)).unwrap();
-        alone.send_trains(true);
+        let mut endpoint = Endpoint::open(config).unwrap();
+        endpoint.gate().lead(View(0), OpNumber(0)).unwrap();
+        endpoint.set_gso(true);
         for op in (1..=3).map(OpNumber) {
-            alone.elec_broadcast(&Round::majority(1, ReplicaId(0), op..=op, OpNumber(0)), b"op").unwrap();
+            endpoint.elec_broadcast(&Round::majority(1, ReplicaId(0), op..=op, OpNumber(0)), b"op").unwrap();
         }
-        assert_eq!(alone.sender.gso.segments.len(), 3);
-        alone.flush().unwrap();
-        assert!(alone.sender.gso.segments.is_empty() && alone.sender.gso.carried.is_empty());
+        assert_eq!(endpoint.sender.gso.segments.len(), 3);
+        endpoint.flush().unwrap();
+        assert!(endpoint.sender.gso.segments.is_empty() && endpoint.sender.gso.in_templates.is_empty());
     }
 }

@@ -1,5 +1,6 @@
-//! Members to whom this host sends nothing: an output filter (nftables, a cgroup's program) or a route that ends here. Copies that a
-//! program addresses would get past the filter, so these members get single ones, which the stack refuses.
+//! Tracks the members to which this host refuses to send, because of an output filter or a reject route.
+//!
+//! The egress program's copies would bypass such a filter, so these members get unicasts, which the stack rejects.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,15 +10,15 @@ use crate::abi::MEMBERS_MAX;
 use crate::rules::same_address;
 use crate::types::{ReplicaId, ReplicaSet};
 
-/// What the stack said of the last datagrams that went to a member alone.
+/// The result of the latest unicast to each member.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     members: ReplicaSet,
     errors: [i32; MEMBERS_MAX],
-    /// Members with a datagram of their own among what is queued.
-    asked: ReplicaSet,
-    /// The next broadcast goes to each member by itself, for what leaves as one meets no filter that names a member.
-    is_due: bool,
+    /// The members with a queued unicast.
+    probed: ReplicaSet,
+    /// The next broadcast uses unicast, because a template matches no filter on a member's address.
+    is_probe_due: bool,
 }
 
 impl Refusals {
@@ -25,28 +26,27 @@ impl Refusals {
         self.members
     }
 
-    /// Filters come and go without notice.
-    pub fn ask_anew(&mut self) {
-        self.is_due = true;
+    /// Schedules a probe, because the kernel does not announce filter changes.
+    pub fn schedule_probe(&mut self) {
+        self.is_probe_due = true;
     }
 
-    pub fn take_due(&mut self) -> bool {
-        std::mem::take(&mut self.is_due)
+    pub fn take_probe(&mut self) -> bool {
+        std::mem::take(&mut self.is_probe_due)
     }
 
-    pub fn ask(&mut self, members: ReplicaSet) {
-        self.asked = ReplicaSet::from_mask(self.asked.mask() | members.mask());
+    pub fn on_unicast(&mut self, members: ReplicaSet) {
+        self.probed = ReplicaSet::from_mask(self.probed.mask() | members.mask());
     }
 
-    /// After a flush.
-    pub fn settle(&mut self, members: &[SocketAddr], refused: &[(SocketAddr, i32)]) {
-        let asked = std::mem::take(&mut self.asked);
+    pub fn on_flush(&mut self, members: &[SocketAddr], refused: &[(SocketAddr, i32)]) {
+        let probed = std::mem::take(&mut self.probed);
         if refused.is_empty() && self.members.is_empty() {
             return;
         }
-        self.members = self.members.difference(asked);
-        for (id, home) in (0..).map(ReplicaId).zip(members).filter(|(id, _)| asked.contains(*id)) {
-            if let Some((_, error)) = refused.iter().find(|(to, _)| same_address(*to, *home)) {
+        self.members = self.members.difference(probed);
+        for (id, addr) in (0..).map(ReplicaId).zip(members).filter(|(id, _)| probed.contains(*id)) {
+            if let Some((_, error)) = refused.iter().find(|(to, _)| same_address(*to, *addr)) {
                 self.members = self.members.with(id);
                 self.errors[id.index()] = *error;
             }
@@ -68,17 +68,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_refused_until_something_leaves_for_it() {
-        let homes: Vec<SocketAddr> = (1..=3).map(|n| ([10, 0, 0, n], 7100).into()).collect();
+    fn member_is_refused_until_a_unicast_succeeds() {
+        let addrs: Vec<SocketAddr> = (1..=3).map(|n| ([10, 0, 0, n], 7100).into()).collect();
         let mut refusals = Refusals::default();
-        let mut flush = |asked: &[u8], refused: &[usize]| {
-            refusals.ask(asked.iter().copied().map(ReplicaId).collect());
-            let refused: Vec<_> = refused.iter().map(|id| (homes[*id], libc::EPERM)).collect();
-            refusals.settle(&homes, &refused);
+        let mut flush = |probed: &[u8], refused: &[usize]| {
+            refusals.on_unicast(probed.iter().copied().map(ReplicaId).collect());
+            let refused: Vec<_> = refused.iter().map(|id| (addrs[*id], libc::EPERM)).collect();
+            refusals.on_flush(&addrs, &refused);
             refusals.members().iter().map(|id| id.0).collect::<Vec<_>>()
         };
         assert_eq!(flush(&[1, 2], &[2]), [2]);
-        assert_eq!(flush(&[1], &[]), [2], "nobody asked");
+        assert_eq!(flush(&[1], &[]), [2], "member 2 was not probed");
         assert_eq!(flush(&[1, 2], &[1]), [1]);
         assert_eq!(flush(&[1], &[]), [0_u8; 0]);
     }

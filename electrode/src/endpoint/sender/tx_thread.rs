@@ -1,5 +1,7 @@
-//! A leader on two threads. Most of its time goes into the copies of its Prepares, so a second thread sends those for half of the members
-//! while the first sends the rest. All for one member goes one way, and so in its order.
+//! Splits a flush between the caller's thread and a TX thread.
+//!
+//! A leader spends most of its time copying Prepares, so each thread serves half of the peers. All packets
+//! for one peer use the same thread, which preserves their order.
 
 use zerocopy::FromBytes;
 
@@ -9,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::rules::same_address;
 use crate::types::ReplicaSet;
 
-/// Packets for members in one flush from which on it is shared: a template that is parted passes the stack twice.
+/// The minimum number of packets to members for splitting a flush. A split template crosses the stack twice.
 const SHARED_MIN: usize = 3;
 
 impl Endpoint {
@@ -20,35 +22,37 @@ impl Endpoint {
     ///
     /// [`Error::Io`] if flushing fails or the thread cannot start.
     #[doc(alias = "tx_thread")]
-    pub fn send_on_two_threads(&mut self, on: bool) -> Result<()> {
+    pub fn send_on_two_threads(&mut self, enabled: bool) -> Result<()> {
         self.flush()?;
-        self.socket.set_courier(on).map_err(Error::io("starting the TX thread"))
+        self.socket.set_tx_thread(enabled).map_err(Error::io("starting the TX thread"))
     }
 
-    /// Before a flush, and before tags are made: a template's names whom it is for.
+    /// Assigns the queued packets to the two threads. This changes the templates' `targets`, so it must precede tagging.
     pub(super) fn share_with_tx_thread(&mut self) {
-        let (members, carrier) = (&self.config.members, self.path.carrier());
-        let is_home = |of: ReplicaSet, to| of.iter().any(|member| same_address(members[member.index()], to));
+        let (members, template_addr) = (&self.config.members, self.path.template_addr());
+        let has_address =
+            |set: ReplicaSet, to| set.iter().any(|member| same_address(members[member.index()], to));
         let peers = self.monitor.peers(&self.config);
-        if !self.socket.may_share(SHARED_MIN, |to| Some(to) == carrier || is_home(peers, to)) {
+        if !self.socket.can_split(SHARED_MIN, |to| Some(to) == template_addr || has_address(peers, to)) {
             return;
         }
-        let far: ReplicaSet = peers.iter().skip(peers.len().div_ceil(2)).collect();
-        let mut more = 0;
-        self.socket.share(|to, own, copy| {
-            if Some(to) != carrier {
-                let is_far = is_home(far, to);
-                return [!is_far, is_far];
+        let delegated: ReplicaSet = peers.iter().skip(peers.len().div_ceil(2)).collect();
+        let mut extra_templates = 0;
+        self.socket.split(|to, own, copy| {
+            if Some(to) != template_addr {
+                let is_delegated = has_address(delegated, to);
+                return [!is_delegated, is_delegated];
             }
-            let leave = [(own, peers.difference(far)), (copy, far)].map(|(datagram, half)| {
-                let (header, _) = Header::mut_from_prefix(datagram).expect("all that is queued has one");
+            let sends = [(own, peers.difference(delegated)), (copy, delegated)].map(|(datagram, half)| {
+                let (header, _) =
+                    Header::mut_from_prefix(datagram).expect("every queued datagram has a header");
                 header.targets = (header.targets.get() & half.mask()).into();
                 header.targets.get() != 0
             });
-            more += usize::from(leave == [true; 2]);
-            leave
+            extra_templates += usize::from(sends == [true; 2]);
+            sends
         });
-        self.sender.templates.send_along(more);
-        self.stats.carriers += more as u64;
+        self.sender.templates.add_sent(extra_templates);
+        self.stats.carriers += extra_templates as u64;
     }
 }

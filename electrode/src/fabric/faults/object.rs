@@ -1,4 +1,4 @@
-//! The program that does it, and its maps.
+//! The fault injection programs and their maps.
 
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -9,7 +9,7 @@ use libbpf_rs::skel::{OpenSkel, SkelBuilder};
 use libbpf_rs::{MapCore, MapFlags, MapHandle};
 
 use super::{FAULT_HOSTS_MAX, FaultCounts, LinkFaults};
-use crate::backend::ebpf::object::{failed, quiet_libbpf};
+use crate::backend::ebpf::object::{load_error, quiet_libbpf};
 use crate::error::{Error, Result};
 
 pub(super) struct Object {
@@ -22,21 +22,21 @@ pub(super) struct Object {
 }
 
 impl Object {
-    /// Loads the programs; frames are held back at interface `hold`.
-    pub fn load(hold: u32) -> Result<Self> {
+    /// Loads the programs, which redirect delayed frames to the given interface.
+    pub fn load(delay_ifindex: u32) -> Result<Self> {
         quiet_libbpf();
         let mut storage = MaybeUninit::uninit();
         let builder = FaultsSkelBuilder::default();
         let mut open =
-            builder.open(&mut storage).map_err(|e| failed("open the fault injection BPF object", &e))?;
+            builder.open(&mut storage).map_err(|e| load_error("open the fault injection BPF object", &e))?;
         let rodata = open.maps.rodata_data.as_deref_mut();
         rodata
             .ok_or_else(|| Error::Config("the fault injection BPF object has no .rodata".into()))?
-            .fault_hold = hold;
-        let skel = open.load().map_err(|e| failed("load the fault injection programs", &e))?;
+            .fault_hold = delay_ifindex;
+        let skel = open.load().map_err(|e| load_error("load the fault injection programs", &e))?;
         let dup = |fd: BorrowedFd<'_>| fd.try_clone_to_owned().map_err(Error::io("dup of a BPF program"));
         let map = |m: &libbpf_rs::Map<'_>| {
-            MapHandle::try_from(m).map_err(|e| failed("duplicate a BPF map handle", &e))
+            MapHandle::try_from(m).map_err(|e| load_error("duplicate a BPF map handle", &e))
         };
         let (progs, maps) = (&skel.progs, &skel.maps);
         Ok(Self {
@@ -49,18 +49,18 @@ impl Object {
         })
     }
 
-    /// The program at the switch's end of every cable.
+    /// The program for each bridge port.
     pub fn fault(&self) -> BorrowedFd<'_> {
         self.fault.as_fd()
     }
 
-    /// The program where held frames come back.
+    /// The program that forwards frames after their delay.
     pub fn release(&self) -> BorrowedFd<'_> {
         self.release.as_fd()
     }
 
-    /// Says which interface leads to a host.
-    pub fn name_port(&self, host: usize, ifindex: u32) -> Result<()> {
+    /// Records which bridge port leads to `host`.
+    pub fn register_port(&self, host: usize, ifindex: u32) -> Result<()> {
         let host = host as u32;
         write(&self.ports, host, &ifindex.to_ne_bytes())?;
         write(&self.hosts, ifindex, &host.to_ne_bytes())
@@ -79,13 +79,13 @@ impl Object {
         write(&self.links, (from * FAULT_HOSTS_MAX + to) as u32, &bytes)
     }
 
-    /// Sums of all CPUs.
+    /// Returns the counters, summed over all CPUs.
     pub fn counts(&self) -> Result<FaultCounts> {
-        let sum = |what: u32| -> Result<u64> {
+        let sum = |counter: u32| -> Result<u64> {
             let cpus = self
                 .counts
-                .lookup_percpu(&what.to_ne_bytes(), MapFlags::ANY)
-                .map_err(|e| failed("read the fault counters", &e))?
+                .lookup_percpu(&counter.to_ne_bytes(), MapFlags::ANY)
+                .map_err(|e| load_error("read the fault counters", &e))?
                 .unwrap_or_default();
             let count = |bytes: &Vec<u8>| u64::from_ne_bytes(bytes[..8].try_into().expect("eight bytes"));
             Ok(cpus.iter().map(count).sum())
@@ -103,5 +103,5 @@ impl Object {
 }
 
 fn write(map: &MapHandle, key: u32, value: &[u8]) -> Result<()> {
-    map.update(&key.to_ne_bytes(), value, MapFlags::ANY).map_err(|e| failed("change a fault", &e))
+    map.update(&key.to_ne_bytes(), value, MapFlags::ANY).map_err(|e| load_error("change a fault", &e))
 }

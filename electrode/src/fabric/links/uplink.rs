@@ -70,7 +70,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn a_burst_is_paced_and_its_tail_is_dropped() {
+    fn burst_is_paced_and_tail_dropped() {
         let profile =
             LinkProfile { rtt: 30 * MS, bits_per_second: Some(8_000_000), queue_bytes: 3000, loss: 0.0 };
         let (mut link, start) = (Uplink::new(profile, 0), Instant::now());

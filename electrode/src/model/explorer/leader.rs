@@ -1,11 +1,11 @@
-//! Acks against the reuse of a quorum slot and against stepping down: L1 to L3, L8.
+//! Explores acks that race with the reuse of a round slot and with stepping down (L1 to L3, L8).
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use super::super::tests::{self, EPOCH};
 use super::super::{Kernel, Outcome, Plants, Round, Run};
-use super::{Covered, User, World, explore};
+use super::{Coverage, User, World, explore};
 use crate::abi::Verdict;
 use crate::types::{OpNumber, ReplicaSet};
 use crate::wire;
@@ -18,34 +18,34 @@ const VOTERS: u32 = 0b110;
 
 /// One access of user space to the shared memory.
 #[derive(Copy, Clone, Debug, Hash)]
-enum Act {
+enum UserStep {
     /// L1: invalidates the vote word.
     Invalidate,
-    /// L1: what stands behind the word, in two stores.
-    DescribeOp,
-    DescribeVoters,
+    /// L1: writes the round's fields, in two steps.
+    WriteOp,
+    WriteVoters,
     /// L1: publishes the word.
     Publish,
-    /// L8.
+    /// L8: steps down and leads again, in three steps.
     Freeze,
-    ZeroMaximum(usize),
+    ResetMatchIndex(usize),
     OpenNext,
 }
 
-use Act::*;
+use UserStep::*;
 
 #[derive(Clone, Hash)]
-struct Ledger {
-    script: Vec<Act>,
+struct Checker {
+    script: Vec<UserStep>,
     /// Votes that complete the old round, and the new one.
     thresholds: [u32; 2],
-    /// Acks that were on the wire: op, voters.
+    /// The mask of peers that sent an ack, by op.
     sent: BTreeMap<u64, u32>,
     /// Runs that completed a round, by op.
     completed: BTreeMap<u64, u32>,
 }
 
-impl User for Ledger {
+impl User for Checker {
     fn next(&self) -> Option<&(impl Debug + ?Sized)> {
         self.script.last()
     }
@@ -54,18 +54,18 @@ impl User for Ledger {
         true
     }
 
-    fn act(&mut self, kernel: &mut Kernel) -> Result<(), String> {
+    fn step(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         let threshold = self.thresholds[1];
         let gate = kernel.gate();
         let round = kernel.round_mut(OpNumber(NEW));
         let fresh = tests::prepare(3, NEW, NEW);
         match self.script.pop().expect("an action is left") {
             Invalidate => round.vote = 0,
-            DescribeOp => *round = Round { op: NEW, round_tag: fresh.round_tag, ..round.clone() },
-            DescribeVoters => *round = Round { voters: VOTERS, threshold, ..round.clone() },
+            WriteOp => *round = Round { op: NEW, round_tag: fresh.round_tag, ..round.clone() },
+            WriteVoters => *round = Round { voters: VOTERS, threshold, ..round.clone() },
             Publish => round.vote = words::vote_word(EPOCH, OpNumber(NEW)),
             Freeze => assert!(kernel.swap_gate(gate, GateWord { state: GateState::Frozen, ..gate })),
-            ZeroMaximum(peer) => kernel.control.acked[peer] = 0,
+            ResetMatchIndex(peer) => kernel.control.acked[peer] = 0,
             OpenNext => {
                 let opened = GateWord { state: GateState::Lead, epoch: gate.epoch.next(), ..gate };
                 assert!(kernel.swap_gate(gate, opened));
@@ -74,7 +74,7 @@ impl User for Ledger {
         Ok(())
     }
 
-    fn saw(&mut self, run: &Run, outcome: &Outcome) -> Result<(), String> {
+    fn on_outcome(&mut self, run: &Run, outcome: &Outcome) -> Result<(), String> {
         if matches!(outcome.verdict, Verdict::PassQuorum | Verdict::DropQuorumQuiet) {
             let (ack, _) = wire::parse(&run.frame()[42..]).map_err(|e| format!("ack: {e}"))?;
             *self.completed.entry(ack.last.get()).or_default() += 1;
@@ -82,7 +82,7 @@ impl User for Ledger {
         Ok(())
     }
 
-    /// C4: bits are votes that were cast in that round; a round completes once, and only if they suffice.
+    /// Checks C4: every vote bit has a matching ack, and a round completes once, at its threshold.
     fn finish(&self, kernel: &Kernel) -> Result<(), String> {
         let vote = kernel.rounds[(NEW & 3) as usize].vote;
         for (op, threshold) in [OLD, NEW].into_iter().zip(self.thresholds) {
@@ -107,24 +107,24 @@ impl User for Ledger {
             let sent = self.sent.iter().filter(|(_, voters)| *voters >> peer & 1 == 1);
             let best = sent.map(|(op, _)| *op).max().unwrap_or_default();
             let expected = if kernel.gate().epoch == EPOCH { best } else { 0 };
-            // Less where the slot was between two rounds, or not yet of this one: a later ack heals that.
+            // The match index may be lower if the ack arrived before its round was published. A later ack corrects that.
             if acked.0 > expected {
-                return Err(format!("L2: {peer} acked up to {expected}, the maximum says {acked}"));
+                return Err(format!("L2: {peer} acked up to {expected}, the match index is {acked}"));
             }
         }
         Ok(())
     }
 }
 
-/// Acks on the wire as (sender, op); all of opening `EPOCH`, in view 3.
-fn search(script: &[Act], thresholds: [u32; 2], plants: Plants) -> Result<Covered, String> {
+/// Explores every pair of acks against `script`. All acks belong to `EPOCH` and view 3.
+fn search(script: &[UserStep], thresholds: [u32; 2], bugs: Plants) -> Result<Coverage, String> {
     let acks = [(1, OLD), (2, OLD), (1, NEW), (2, NEW)];
-    let mut covered = Covered::default();
+    let mut covered = Coverage::default();
     for (i, a) in acks.iter().enumerate() {
         for b in &acks[i..] {
             let mut kernel = tests::kernel(0, false);
             tests::open_round(&mut kernel, &tests::prepare(3, OLD, OLD), VOTERS, thresholds[0]);
-            kernel.plants = plants;
+            kernel.plants = bugs;
             kernel.control.ring_on_quorum = 1;
             let mut sent = BTreeMap::new();
             for (sender, op) in [a, b] {
@@ -134,22 +134,22 @@ fn search(script: &[Act], thresholds: [u32; 2], plants: Plants) -> Result<Covere
                 [a, b].map(|(sender, op)| tests::ack_frame(*sender, &tests::prepare(3, *op, *op))).to_vec();
             let mut script = script.to_vec();
             script.reverse();
-            let user = Ledger { script, thresholds, sent, completed: BTreeMap::new() };
+            let user = Checker { script, thresholds, sent, completed: BTreeMap::new() };
             explore(World::new(kernel, &frames, user), &mut covered)
-                .map_err(|story| format!("{a:?} {b:?}\n{story}"))?;
+                .map_err(|trace| format!("{a:?} {b:?}\n{trace}"))?;
         }
     }
     Ok(covered)
 }
 
-const REUSE: [Act; 4] = [Invalidate, DescribeOp, DescribeVoters, Publish];
-const STEP_DOWN: [Act; 4] = [Freeze, ZeroMaximum(1), ZeroMaximum(2), OpenNext];
+const REUSE: [UserStep; 4] = [Invalidate, WriteOp, WriteVoters, Publish];
+const STEP_DOWN: [UserStep; 4] = [Freeze, ResetMatchIndex(1), ResetMatchIndex(2), OpenNext];
 
 #[test]
-fn a_vote_counts_once_and_only_in_its_round() {
-    let mut seen = Covered::default();
+fn vote_counts_once_and_only_in_its_round() {
+    let mut seen = Coverage::default();
     for thresholds in [[1, 1], [1, 2], [2, 1], [2, 2]] {
-        let covered = search(&REUSE, thresholds, Plants::default()).unwrap_or_else(|story| panic!("{story}"));
+        let covered = search(&REUSE, thresholds, Plants::default()).unwrap_or_else(|trace| panic!("{trace}"));
         seen.states += covered.states;
         seen.verdicts.extend(covered.verdicts);
     }
@@ -161,23 +161,23 @@ fn a_vote_counts_once_and_only_in_its_round() {
 }
 
 #[test]
-fn an_old_opening_leaves_nothing_to_the_next() {
-    let covered = search(&STEP_DOWN, [2, 2], Plants::default()).unwrap_or_else(|story| panic!("{story}"));
+fn acks_of_old_epoch_do_not_count() {
+    let covered = search(&STEP_DOWN, [2, 2], Plants::default()).unwrap_or_else(|trace| panic!("{trace}"));
     assert!(covered.verdicts.contains(&Verdict::PassFrozen));
 }
 
 #[track_caller]
-fn caught(result: Result<Covered, String>, rule: &str) {
-    let story = result.err().expect("not noticed");
-    assert!(story.contains(rule), "another rule fired:\n{story}");
+fn assert_caught(result: Result<Coverage, String>, rule: &str) {
+    let trace = result.err().expect("not noticed");
+    assert!(trace.contains(rule), "another rule fired:\n{trace}");
 }
 
 #[test]
-fn a8_a_vote_by_plain_or_is_noticed() {
-    caught(search(&REUSE, [2, 2], Plants { vote_by_or: true, ..Plants::default() }), "C4");
+fn a8_vote_without_cas_is_detected() {
+    assert_caught(search(&REUSE, [2, 2], Plants { vote_by_or: true, ..Plants::default() }), "C4");
 }
 
 #[test]
-fn l1_a_round_that_changes_under_a_valid_word_is_noticed() {
-    caught(search(&[DescribeVoters, DescribeOp, Publish], [2, 1], Plants::default()), "L3");
+fn l1_missing_invalidation_is_detected() {
+    assert_caught(search(&[WriteVoters, WriteOp, Publish], [2, 1], Plants::default()), "L3");
 }

@@ -1,15 +1,13 @@
-//! Exhaustive search over interleavings: kernel programs on several CPUs and user space, each stopped
-//! between any two of its accesses to shared memory.
+//! An exhaustive search over the interleavings of user space and the kernel programs on several CPUs.
 //!
-//! A [`World`] is a kernel, the CPUs with the packets that each works on one after the other, and a script of user
-//! space's actions. [`explore`] walks every order of their steps, visiting no state twice, and stops at the first
-//! violation with the steps that led to it. Every access is seen by all at once; weaker orders are
-//! `crate::backend::weak_memory`'s.
+//! A [`World`] holds the shared memory, a packet queue per CPU and a script for user space. [`explore`] tries
+//! every order of their memory accesses, and reports the trace of the first violation. It assumes sequential
+//! consistency; `crate::backend::weak_memory` covers weaker orderings.
 
 mod follower;
 mod leader;
 mod readers;
-mod succession;
+mod view_change;
 
 use std::collections::HashSet;
 use std::collections::hash_map::DefaultHasher;
@@ -21,21 +19,21 @@ use super::{Kernel, Outcome, Run, Step};
 use crate::abi::Verdict;
 use crate::types::OpNumber;
 
-/// User space and what must hold.
+/// A script for user space, with the invariants to check.
 pub(super) trait User: Clone + Hash {
-    /// What the next action is called; `None` once the script is over.
+    /// Returns the next step, or `None` at the end of the script.
     fn next(&self) -> Option<&(impl Debug + ?Sized)>;
-    /// Whether the next action can happen now.
+    /// Returns whether the next step is enabled.
     fn ready(&self, kernel: &Kernel) -> bool;
-    /// The next action.
-    fn act(&mut self, kernel: &mut Kernel) -> Result<(), String>;
-    /// A run ended.
-    fn saw(&mut self, run: &Run, outcome: &Outcome) -> Result<(), String>;
-    /// Everything ended.
+    /// Executes the next step.
+    fn step(&mut self, kernel: &mut Kernel) -> Result<(), String>;
+    /// Called when a program finishes.
+    fn on_outcome(&mut self, run: &Run, outcome: &Outcome) -> Result<(), String>;
+    /// Checks the final state.
     fn finish(&self, kernel: &Kernel) -> Result<(), String>;
 }
 
-/// One CPU: the program that runs on it and the packets that wait behind its own, the next one last.
+/// A CPU's running program and its queued packets, in reverse order.
 #[derive(Clone, Hash)]
 struct Cpu {
     run: Option<Run>,
@@ -49,21 +47,21 @@ pub(super) struct World<U> {
     pub(super) user: U,
 }
 
-/// What a search without a violation went through.
+/// The coverage of a search that found no violation.
 #[derive(Default)]
-pub(super) struct Covered {
+pub(super) struct Coverage {
     pub(super) states: usize,
     pub(super) verdicts: HashSet<Verdict>,
 }
 
 impl<U: User> World<U> {
-    /// Each frame on a CPU of its own.
+    /// Creates a world with one CPU per frame.
     pub(super) fn new(kernel: Kernel, frames: &[Vec<u8>], user: U) -> Self {
         let queues: Vec<_> = frames.iter().map(std::slice::from_ref).collect();
         Self::queued(kernel, &queues, user)
     }
 
-    /// Each CPU works on its frames one after the other.
+    /// Creates a world with one CPU per queue.
     pub(super) fn queued(kernel: Kernel, queues: &[&[Vec<u8>]], user: U) -> Self {
         let waiting =
             |frames: &&[Vec<u8>]| frames.iter().rev().map(|frame| frame.as_slice().into()).collect();
@@ -73,29 +71,29 @@ impl<U: User> World<U> {
         world
     }
 
-    /// Puts the next packet to work, up to its program's first access to shared memory.
+    /// Runs a CPU's next packet up to its first access to shared memory.
     fn start_next(&mut self, cpu: usize) {
         let Some(frame) = self.cpus[cpu].waiting.pop() else { return };
         let mut run = Run::new(&frame, cpu as u32);
         let step = run.step(&mut self.kernel);
-        assert_eq!(step, Step::Continue, "a packet of the search is refused for its form");
+        assert_eq!(step, Step::Continue, "the test packet is malformed");
         self.cpus[cpu].run = Some(run);
     }
 
-    fn step_run(&mut self, cpu: usize, covered: &mut Covered) -> Result<(), String> {
+    fn step_run(&mut self, cpu: usize, covered: &mut Coverage) -> Result<(), String> {
         let mut run = self.cpus[cpu].run.take().expect("alive");
         match run.step(&mut self.kernel) {
             Step::Continue => self.cpus[cpu].run = Some(run),
             Step::Done(outcome) => {
                 covered.verdicts.insert(outcome.verdict);
-                self.user.saw(&run, &outcome)?;
+                self.user.on_outcome(&run, &outcome)?;
                 self.start_next(cpu);
             }
         }
         Ok(())
     }
 
-    /// Of everything that steps depend on: not of constants, and not of counters.
+    /// Hashes the state, except for constants and counters.
     fn digest(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         let Kernel { config, control, rounds, slots, scratch, answers, .. } = &self.kernel;
@@ -106,8 +104,8 @@ impl<U: User> World<U> {
     }
 }
 
-/// What a drain reads at `first`, below the tail: it must be a whole batch of this opening (C6).
-fn logged(kernel: &Kernel, view: u64, first: OpNumber) -> Result<&[u8], String> {
+/// Reads the payload at `first`, which must start a complete batch of this epoch (C6).
+fn read_logged(kernel: &Kernel, view: u64, first: OpNumber) -> Result<&[u8], String> {
     let (gate, slot) = (kernel.gate(), kernel.slot(first));
     if !slot.is_batch(gate.epoch, view, first) {
         return Err(format!("C6: the log has no op {first} below its tail {}: {slot:?}", gate.op));
@@ -115,19 +113,19 @@ fn logged(kernel: &Kernel, view: u64, first: OpNumber) -> Result<&[u8], String> 
     Ok(&slot.payload)
 }
 
-/// Walks all interleavings. `Err` is the story of a violation, one step a line.
-pub(super) fn explore<U: User>(world: World<U>, covered: &mut Covered) -> Result<(), String> {
+/// Explores all interleavings. `Err` is the trace of a violation, with one step per line.
+pub(super) fn explore<U: User>(world: World<U>, covered: &mut Coverage) -> Result<(), String> {
     let mut visited = HashSet::new();
-    walk(world, &mut visited, covered).map_err(|mut story| {
-        story.reverse();
-        story.join("\n")
+    walk(world, &mut visited, covered).map_err(|mut trace| {
+        trace.reverse();
+        trace.join("\n")
     })
 }
 
 fn walk<U: User>(
     world: World<U>,
     visited: &mut HashSet<u64>,
-    covered: &mut Covered,
+    covered: &mut Coverage,
 ) -> Result<(), Vec<String>> {
     if !visited.insert(world.digest()) {
         return Ok(());
@@ -140,7 +138,7 @@ fn walk<U: User>(
         let name = || format!("cpu {}: {}", run.cpu(), run.next_step());
         let mut next = world.clone();
         let done = next.step_run(index, covered).map_err(|violation| vec![violation]);
-        done.and_then(|()| walk(next, visited, covered)).map_err(|story| told(story, name()))?;
+        done.and_then(|()| walk(next, visited, covered)).map_err(|trace| with_step(trace, name()))?;
     }
     if let Some(action) = world.user.next()
         && world.user.ready(&world.kernel)
@@ -148,8 +146,8 @@ fn walk<U: User>(
         stuck = false;
         let name = || format!("user: {action:?}");
         let mut next = world.clone();
-        let done = next.user.act(&mut next.kernel).map_err(|violation| vec![violation]);
-        done.and_then(|()| walk(next, visited, covered)).map_err(|story| told(story, name()))?;
+        let done = next.user.step(&mut next.kernel).map_err(|violation| vec![violation]);
+        done.and_then(|()| walk(next, visited, covered)).map_err(|trace| with_step(trace, name()))?;
     }
     if stuck {
         if let Some(action) = world.user.next() {
@@ -160,7 +158,7 @@ fn walk<U: User>(
     Ok(())
 }
 
-fn told(mut story: Vec<String>, step: String) -> Vec<String> {
-    story.push(step);
-    story
+fn with_step(mut trace: Vec<String>, step: String) -> Vec<String> {
+    trace.push(step);
+    trace
 }

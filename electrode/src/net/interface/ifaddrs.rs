@@ -34,7 +34,7 @@ pub(super) fn all() -> Result<Vec<Interface>> {
 }
 
 /// The indices of the interfaces that have `address`.
-pub(crate) fn holders(address: IpAddr) -> Result<Vec<u32>> {
+pub(crate) fn interfaces_with_address(address: IpAddr) -> Result<Vec<u32>> {
     let mut indices = Vec::new();
     for_each_entry(|entry| indices.extend((entry.address == Some(address)).then_some(entry.index)))?;
     Ok(indices)
@@ -94,7 +94,11 @@ mod tests {
         let loopback = |all: Result<Vec<Interface>>| all.unwrap().into_iter().find(|i| i.loopback).unwrap();
         assert_eq!(loopback(all()), loopback(netlink::all()));
         for address in ["127.0.0.1", "::1", "192.0.2.77"].map(|text| text.parse().unwrap()) {
-            assert_eq!(holders(address).unwrap(), netlink::holders(address).unwrap(), "{address}");
+            assert_eq!(
+                interfaces_with_address(address).unwrap(),
+                netlink::interfaces_with_address(address).unwrap(),
+                "{address}"
+            );
         }
     }
 }

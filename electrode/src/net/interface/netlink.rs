@@ -16,10 +16,10 @@ use crate::net::Netlink;
 
 pub(super) fn all() -> Result<Vec<Interface>> {
     let mut netlink = Netlink::open().map_err(Error::io("netlink socket"))?;
-    let answers = netlink
+    let responses = netlink
         .request(RouteNetlinkMessage::GetLink(LinkMessage::default()), NLM_F_DUMP)
         .map_err(Error::io("listing interfaces"))?;
-    Ok(answers
+    Ok(responses
         .into_iter()
         .filter_map(|m| match m {
             RouteNetlinkMessage::NewLink(link) => Some(from_link(link)),
@@ -49,7 +49,7 @@ fn from_link(link: LinkMessage) -> Interface {
                     _ => None,
                 });
             }
-            LinkAttribute::Xdp(parts) => interface.xdp = xdp_programs(&parts),
+            LinkAttribute::Xdp(attributes) => interface.xdp = xdp_programs(&attributes),
             _ => {}
         }
     }
@@ -57,8 +57,8 @@ fn from_link(link: LinkMessage) -> Interface {
 }
 
 impl Netlink {
-    /// Whether VLAN devices stand on an interface.
-    pub(crate) fn carries_vlans(&mut self, ifindex: u32) -> io::Result<bool> {
+    /// Returns whether the interface is the parent of a VLAN device.
+    pub(crate) fn has_vlans(&mut self, ifindex: u32) -> io::Result<bool> {
         let links = self.request(RouteNetlinkMessage::GetLink(LinkMessage::default()), NLM_F_DUMP)?;
         Ok(links.iter().any(|link| is_vlan_on(link, ifindex)))
     }
@@ -73,12 +73,12 @@ fn is_vlan_on(message: &RouteNetlinkMessage, ifindex: u32) -> bool {
 }
 
 /// Indices of the interfaces that hold an address.
-pub(crate) fn holders(addr: IpAddr) -> Result<Vec<u32>> {
+pub(crate) fn interfaces_with_address(addr: IpAddr) -> Result<Vec<u32>> {
     let mut netlink = Netlink::open().map_err(Error::io("netlink socket"))?;
-    let answers = netlink
+    let responses = netlink
         .request(RouteNetlinkMessage::GetAddress(AddressMessage::default()), NLM_F_DUMP)
         .map_err(Error::io("listing addresses"))?;
-    Ok(answers
+    Ok(responses
         .into_iter()
         .filter_map(|m| match m {
             RouteNetlinkMessage::NewAddress(entry) => {
@@ -90,12 +90,11 @@ pub(crate) fn holders(addr: IpAddr) -> Result<Vec<u32>> {
         .collect())
 }
 
-/// The programs of an IFLA_XDP attribute. The kernel names the mode of a single one beside the id, and gives
-/// one id a mode where there are several.
-fn xdp_programs(parts: &[LinkXdp]) -> Vec<XdpProgram> {
-    let mut programs: Vec<_> = parts
+/// Parses an IFLA_XDP attribute. It has a mode and an ID for a single program, or one ID per mode for several.
+fn xdp_programs(attributes: &[LinkXdp]) -> Vec<XdpProgram> {
+    let mut programs: Vec<_> = attributes
         .iter()
-        .filter_map(|part| match *part {
+        .filter_map(|attribute| match *attribute {
             LinkXdp::DrvProgId(id) => Some(XdpProgram { mode: XdpMode::Native, id }),
             LinkXdp::SkbProgId(id) => Some(XdpProgram { mode: XdpMode::Generic, id }),
             LinkXdp::HwProgId(id) => Some(XdpProgram { mode: XdpMode::Offloaded, id }),
@@ -103,13 +102,13 @@ fn xdp_programs(parts: &[LinkXdp]) -> Vec<XdpProgram> {
         })
         .collect();
     if programs.is_empty() {
-        let mode = parts.iter().find_map(|part| match part {
+        let mode = attributes.iter().find_map(|attribute| match attribute {
             LinkXdp::Attached(XdpAttached::Driver) => Some(XdpMode::Native),
             LinkXdp::Attached(XdpAttached::SocketBuffer) => Some(XdpMode::Generic),
             LinkXdp::Attached(XdpAttached::Hardware) => Some(XdpMode::Offloaded),
             _ => None,
         });
-        let id = parts.iter().find_map(|part| match part {
+        let id = attributes.iter().find_map(|attribute| match attribute {
             LinkXdp::ProgId(id) if *id != 0 => Some(*id),
             _ => None,
         });
@@ -123,18 +122,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn loopback_is_there_and_told_from_ethernet() {
+    fn loopback_is_listed_and_not_ethernet() {
         let all = Interface::all().unwrap();
         let lo = all.iter().find(|i| i.name == "lo").expect("every namespace has lo");
         assert!(lo.loopback && !lo.ethernet);
     }
 
     #[test]
-    fn a_vlan_is_told_from_whatever_else_stands_on_an_interface() {
-        let link = |kind, on| {
+    fn vlan_is_matched_by_kind_and_parent() {
+        let link = |kind, parent| {
             let mut link = LinkMessage::default();
             link.attributes =
-                vec![LinkAttribute::Link(on), LinkAttribute::LinkInfo(vec![LinkInfo::Kind(kind)])];
+                vec![LinkAttribute::Link(parent), LinkAttribute::LinkInfo(vec![LinkInfo::Kind(kind)])];
             RouteNetlinkMessage::NewLink(link)
         };
         assert!(is_vlan_on(&link(InfoKind::Vlan, 2), 2));
@@ -143,8 +142,8 @@ mod tests {
 
     #[test]
     fn xdp_programs_are_found_in_either_form() {
-        let one = [LinkXdp::Attached(XdpAttached::Driver), LinkXdp::ProgId(7)];
-        assert_eq!(xdp_programs(&one), [XdpProgram { mode: XdpMode::Native, id: 7 }]);
+        let single = [LinkXdp::Attached(XdpAttached::Driver), LinkXdp::ProgId(7)];
+        assert_eq!(xdp_programs(&single), [XdpProgram { mode: XdpMode::Native, id: 7 }]);
         let both = [LinkXdp::Attached(XdpAttached::Multiple), LinkXdp::SkbProgId(8), LinkXdp::DrvProgId(9)];
         assert_eq!(
             xdp_programs(&both),

@@ -1,4 +1,4 @@
-//! The control message that says how long the datagrams are that cross between process and kernel as one.
+//! The control messages that carry the segment size for UDP GSO and GRO.
 
 use std::mem;
 use std::os::fd::RawFd;
@@ -6,14 +6,14 @@ use std::os::fd::RawFd;
 /// Room for a control message with one number.
 const CONTROL_BYTES: usize = 24;
 
-/// A control message that holds one number, aligned as the kernel wants it.
+/// An aligned buffer for one control message.
 #[repr(C, align(8))]
 #[derive(Copy, Clone, Default)]
 pub struct Control([u8; CONTROL_BYTES]);
 
-/// Has the stack cut a message into datagrams of `segment` bytes (UDP_SEGMENT).
-pub fn cut_into(header: &mut libc::msghdr, control: &mut Control, segment: u16) {
-    make_room(header, control);
+/// Makes the message a GSO batch with segments of `segment` bytes (UDP_SEGMENT).
+pub fn set_segment_size(header: &mut libc::msghdr, control: &mut Control, segment: u16) {
+    attach_buffer(header, control);
     // SAFETY: the control buffer is aligned for a cmsghdr and holds one with two bytes of data, as the header says.
     unsafe {
         let message = libc::CMSG_FIRSTHDR(header);
@@ -24,41 +24,42 @@ pub fn cut_into(header: &mut libc::msghdr, control: &mut Control, segment: u16) 
     }
 }
 
-/// Lets a message bring a control message.
-pub fn make_room(header: &mut libc::msghdr, control: &mut Control) {
+/// Sets the message's control buffer.
+pub fn attach_buffer(header: &mut libc::msghdr, control: &mut Control) {
     header.msg_control = (&raw mut control.0).cast();
     header.msg_controllen = CONTROL_BYTES as _;
 }
 
-/// Length of the datagrams that were handed over as one, the last of which may be shorter; `None`: it is one.
+/// Returns the segment size of a GRO batch, or `None` for a single datagram. The last segment may be shorter.
 ///
 /// # Safety
 ///
 /// A receive call must have filled in `header`, and its control buffer must still be valid.
-pub unsafe fn segment_of(header: &libc::msghdr) -> Option<usize> {
+pub unsafe fn segment_size(header: &libc::msghdr) -> Option<usize> {
     // SAFETY: the kernel has written whole control messages into the buffer that the header names, and its length.
     unsafe {
         let message = libc::CMSG_FIRSTHDR(header);
-        let ours = !message.is_null()
+        let is_gro = !message.is_null()
             && (*message).cmsg_level == libc::SOL_UDP
             && (*message).cmsg_type == libc::UDP_GRO;
-        ours.then(|| libc::CMSG_DATA(message).cast::<libc::c_int>().read_unaligned())
+        is_gro
+            .then(|| libc::CMSG_DATA(message).cast::<libc::c_int>().read_unaligned())
             .and_then(|bytes| usize::try_from(bytes).ok())
     }
 }
 
-/// Asks for what came together to be handed over together, or no more (UDP_GRO, Linux 5.0); whether the kernel does.
-pub fn take_joined(fd: RawFd, joined: bool) -> bool {
-    let joined = libc::c_int::from(joined);
+/// Sets UDP_GRO (Linux 5.0), and returns whether that succeeded.
+pub fn set_gro(fd: RawFd, enabled: bool) -> bool {
+    let enabled = libc::c_int::from(enabled);
     // SAFETY: a pointer to an int and its size.
-    let set = unsafe {
+    let result = unsafe {
         libc::setsockopt(
             fd,
             libc::SOL_UDP,
             libc::UDP_GRO,
-            (&raw const joined).cast(),
+            (&raw const enabled).cast(),
             mem::size_of::<libc::c_int>() as libc::socklen_t,
         )
     };
-    set == 0
+    result == 0
 }

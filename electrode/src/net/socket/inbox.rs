@@ -1,4 +1,4 @@
-//! Datagrams that one receive brought, and how they cross from the kernel.
+//! The receive buffers, which one `recvmmsg` fills.
 
 use std::io;
 use std::mem;
@@ -10,107 +10,101 @@ use super::{BATCH, DATAGRAM_BYTES_MAX, Transport};
 use crate::net::raw_addr::RawAddr;
 use crate::sys::socket::{mmsghdr, recvmmsg};
 
-/// Room for what arrives together: the stack counts it as one datagram.
-const JOINED_BYTES_MAX: usize = 65_536;
-/// Between the beginnings of two buffers, beyond their room: were they a power of two apart, all beginnings would want the
-/// same few places of a CPU's caches.
-const APART_BYTES: usize = 192;
+/// The maximum size of a GRO batch.
+const GRO_BYTES_MAX: usize = 65_536;
+/// Padding between buffers. At a power-of-two stride, their first bytes would all map to the same cache sets.
+const PADDING_BYTES: usize = 192;
 
-/// One datagram: the message that brought it, and where in its buffer it lies.
+/// The location of a datagram within a received message.
 #[derive(Copy, Clone)]
-struct Part {
+struct Segment {
     message: usize,
-    at: usize,
+    offset: usize,
     bytes: usize,
 }
 
-/// Datagrams of one receive. It can be taken out of the socket, so that what arrived may be read while the
-/// socket queues answers.
+/// The datagrams of one receive call. The ring can be moved out of the socket, so that the caller can read it
+/// while queueing responses.
 #[derive(Default)]
 pub(crate) struct Ring {
     buffers: Vec<u8>,
-    /// Of one message.
-    room: usize,
-    names: Vec<RawAddr>,
-    parts: Vec<Part>,
+    buffer_bytes: usize,
+    sources: Vec<RawAddr>,
+    segments: Vec<Segment>,
 }
 
-/// What a receive brought.
+/// The result of a receive call.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Received {
-    /// Datagrams.
     pub datagrams: usize,
-    /// More may wait.
+    /// Whether the ring was filled, so that more may be pending.
     pub more: bool,
 }
 
 impl Ring {
-    /// With `joined` there is room for datagrams that are handed over together (UDP_GRO).
-    pub fn new(joined: bool) -> Self {
-        let room = if joined { JOINED_BYTES_MAX } else { DATAGRAM_BYTES_MAX };
+    pub fn new(gro: bool) -> Self {
+        let buffer_bytes = if gro { GRO_BYTES_MAX } else { DATAGRAM_BYTES_MAX };
         Self {
-            // Zeroed by the kernel, page by page when first used: what no datagram is long enough for takes no memory.
-            buffers: vec![0; BATCH * (room + APART_BYTES)],
-            room,
-            names: vec![RawAddr::new((Ipv6Addr::UNSPECIFIED, 0).into()); BATCH],
-            parts: Vec::with_capacity(BATCH),
+            // The kernel supplies zeroed pages on first use, so the unused part of each buffer takes no memory.
+            buffers: vec![0; BATCH * (buffer_bytes + PADDING_BYTES)],
+            buffer_bytes,
+            sources: vec![RawAddr::new((Ipv6Addr::UNSPECIFIED, 0).into()); BATCH],
+            segments: Vec::with_capacity(BATCH),
         }
     }
 
     /// Datagram `i` and where it came from; empty if it was too large.
     pub(crate) fn datagram(&self, i: usize) -> (&[u8], SocketAddr) {
-        let Part { message, at, bytes } = self.parts[i];
-        let start = message * (self.room + APART_BYTES) + at;
-        (&self.buffers[start..start + bytes], self.names[message].get())
+        let Segment { message, offset, bytes } = self.segments[i];
+        let start = message * (self.buffer_bytes + PADDING_BYTES) + offset;
+        (&self.buffers[start..start + bytes], self.sources[message].get())
     }
 
-    /// Datagrams in it.
     pub fn len(&self) -> usize {
-        self.parts.len()
+        self.segments.len()
     }
 
     fn buffer(&mut self, message: usize) -> &mut [u8] {
-        let start = message * (self.room + APART_BYTES);
-        &mut self.buffers[start..start + self.room]
+        let start = message * (self.buffer_bytes + PADDING_BYTES);
+        &mut self.buffers[start..start + self.buffer_bytes]
     }
 
-    /// Takes up to `max` from a simulated network.
-    pub fn take(&mut self, transport: &mut dyn Transport, max: usize) {
-        self.parts.clear();
-        while self.parts.len() < max
-            && let message = self.parts.len()
+    pub fn receive_simulated(&mut self, transport: &mut dyn Transport, max: usize) {
+        self.segments.clear();
+        while self.segments.len() < max
+            && let message = self.segments.len()
             && let Some((bytes, from)) = transport.receive(self.buffer(message))
         {
-            self.names[message] = RawAddr::new(from);
-            self.parts.push(Part { message, at: 0, bytes });
+            self.sources[message] = RawAddr::new(from);
+            self.segments.push(Segment { message, offset: 0, bytes });
         }
     }
 
     /// Takes up to `MAX` messages that have arrived, without waiting. Returns how many messages there were, and how many
     /// datagrams in them were too large to be ours.
     pub fn receive<const MAX: usize>(&mut self, fd: RawFd) -> io::Result<(usize, u64)> {
-        self.parts.clear();
-        let joined = self.room > DATAGRAM_BYTES_MAX;
+        self.segments.clear();
+        let gro = self.buffer_bytes > DATAGRAM_BYTES_MAX;
         // SAFETY: all-zero iovecs and mmsghdrs are valid.
         let mut iov: [libc::iovec; MAX] = unsafe { mem::zeroed() };
         // SAFETY: as above.
         let mut messages: [mmsghdr; MAX] = unsafe { mem::zeroed() };
         let mut controls = [Control::default(); MAX];
         for i in 0..MAX {
-            let room = self.buffer(i);
-            iov[i].iov_base = room.as_mut_ptr().cast();
-            iov[i].iov_len = room.len();
+            let buffer = self.buffer(i);
+            iov[i].iov_base = buffer.as_mut_ptr().cast();
+            iov[i].iov_len = buffer.len();
             let header = &mut messages[i].msg_hdr;
-            header.msg_name = (&raw mut self.names[i].storage).cast();
+            header.msg_name = (&raw mut self.sources[i].storage).cast();
             header.msg_namelen = mem::size_of::<libc::sockaddr_in6>() as libc::socklen_t;
             header.msg_iov = &raw mut iov[i];
             header.msg_iovlen = 1;
-            if joined {
-                control::make_room(header, &mut controls[i]);
+            if gro {
+                control::attach_buffer(header, &mut controls[i]);
             }
         }
         // SAFETY: `MAX` messages point to buffers, names and control messages of our own that live until the call returns.
-        let got = unsafe {
+        let received = unsafe {
             recvmmsg(
                 fd,
                 messages.as_mut_ptr(),
@@ -119,32 +113,32 @@ impl Ring {
                 std::ptr::null_mut(),
             )
         };
-        if got < 0 {
+        if received < 0 {
             return Err(io::Error::last_os_error());
         }
         let mut oversized = 0;
-        for (i, message) in messages[..got as usize].iter().enumerate() {
+        for (i, message) in messages[..received as usize].iter().enumerate() {
             let bytes = message.msg_len as usize;
-            let cut = message.msg_hdr.msg_flags & libc::MSG_TRUNC != 0;
+            let truncated = message.msg_hdr.msg_flags & libc::MSG_TRUNC != 0;
             // SAFETY: the header was just received, and its control buffer is in `self`.
-            let segment = if joined { unsafe { control::segment_of(&message.msg_hdr) } } else { None };
-            self.names[i].bytes = message.msg_hdr.msg_namelen;
-            oversized += self.part(i, bytes, segment.unwrap_or(bytes), cut);
+            let segment = if gro { unsafe { control::segment_size(&message.msg_hdr) } } else { None };
+            self.sources[i].bytes = message.msg_hdr.msg_namelen;
+            oversized += self.split(i, bytes, segment.unwrap_or(bytes), truncated);
         }
-        Ok((got as usize, oversized))
+        Ok((received as usize, oversized))
     }
 
-    /// Parts a message of `bytes` into datagrams of `segment`, the last of which may be shorter. Returns how many were
-    /// too large; they stay, empty.
-    fn part(&mut self, message: usize, bytes: usize, segment: usize, cut: bool) -> u64 {
+    /// Splits a message into datagrams of `segment` bytes, of which the last may be shorter. Oversized ones
+    /// are recorded as empty, and their number is returned.
+    fn split(&mut self, message: usize, bytes: usize, segment: usize, truncated: bool) -> u64 {
         let count = bytes.div_ceil(segment.max(1)).max(1);
         let mut oversized = 0;
         for n in 0..count {
-            let at = n * segment;
-            let bytes = segment.min(bytes - at);
-            let too_large = cut || bytes > DATAGRAM_BYTES_MAX;
+            let offset = n * segment;
+            let bytes = segment.min(bytes - offset);
+            let too_large = truncated || bytes > DATAGRAM_BYTES_MAX;
             oversized += u64::from(too_large);
-            self.parts.push(Part { message, at, bytes: if too_large { 0 } else { bytes } });
+            self.segments.push(Segment { message, offset, bytes: if too_large { 0 } else { bytes } });
         }
         oversized
     }

@@ -7,23 +7,23 @@ use std::os::fd::RawFd;
 pub struct Control(());
 
 /// Callers must check [`PORTABLE`](crate::sys::PORTABLE) before they form a GSO batch.
-pub fn cut_into(_: &mut libc::msghdr, _: &mut Control, _: u16) {
+pub fn set_segment_size(_: &mut libc::msghdr, _: &mut Control, _: u16) {
     unreachable!("this platform has no UDP GSO")
 }
 
 /// Does nothing.
-pub fn make_room(_: &mut libc::msghdr, _: &mut Control) {}
+pub fn attach_buffer(_: &mut libc::msghdr, _: &mut Control) {}
 
 /// Returns `None`: every message is one datagram.
 ///
 /// # Safety
 ///
 /// Only the Linux variant has requirements.
-pub unsafe fn segment_of(_: &libc::msghdr) -> Option<usize> {
+pub unsafe fn segment_size(_: &libc::msghdr) -> Option<usize> {
     None
 }
 
 /// Returns `false`: GRO is not available.
-pub fn take_joined(_: RawFd, _: bool) -> bool {
+pub fn set_gro(_: RawFd, _: bool) -> bool {
     false
 }

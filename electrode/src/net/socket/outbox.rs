@@ -1,4 +1,4 @@
-//! Datagrams that wait to be sent, in one piece of memory, and how they cross into the kernel.
+//! The send buffer, which groups queued datagrams into GSO batches and passes them to the kernel.
 
 use std::io;
 use std::mem;
@@ -7,30 +7,30 @@ use std::ops::Range;
 use std::os::fd::RawFd;
 
 use super::BATCH;
-use super::control::{Control, cut_into};
-use super::joining::Joining;
+use super::control::{Control, set_segment_size};
+use super::gso_backoff::GsoBackoff;
 use crate::net::raw_addr::RawAddr;
 use crate::sys::socket::{mmsghdr, sendmmsg};
 
-/// Bytes that leave as one at most: the stack counts them as one datagram before it cuts it apart.
-pub(crate) const JOINED_BYTES_MAX: usize = 60_000;
-/// Datagrams that leave as one at most (UDP_MAX_SEGMENTS of older kernels).
-const JOINED_MAX: usize = 64;
+/// The maximum size of a GSO batch, which must fit in one UDP datagram before segmentation.
+pub(crate) const GSO_BYTES_MAX: usize = 60_000;
+/// UDP_MAX_SEGMENTS of older kernels.
+const GSO_SEGMENTS_MAX: usize = 64;
 
-/// With which of its neighbours a datagram may leave as one.
+/// The adjacent datagrams with which a datagram may form a GSO batch.
 #[derive(Copy, Clone, PartialEq, Eq)]
-pub(super) enum Joins {
+pub(super) enum GsoGroup {
     None,
     Messages,
-    /// Those of the train that begins here in the arena: a program goes by the first one's header.
-    Train(usize),
+    /// Only those of the batch that starts at this arena offset, because the egress program reads only the first header.
+    Batch(usize),
 }
 
 /// One queued datagram: a range of the arena and where it goes.
 struct Queued {
     bytes: Range<usize>,
     to: RawAddr,
-    joins: Joins,
+    group: GsoGroup,
 }
 
 pub(super) struct Outbox {
@@ -38,9 +38,9 @@ pub(super) struct Outbox {
     /// Where each datagram in the arena ends.
     ends: Vec<usize>,
     queue: Vec<Queued>,
-    joining: Joining,
-    /// Datagrams below this number leave one by one: a group that the kernel did not cut.
-    apart: usize,
+    backoff: GsoBackoff,
+    /// Datagrams below this index are sent individually, because the kernel refused their batch.
+    no_gso_below: usize,
 }
 
 impl Outbox {
@@ -49,8 +49,8 @@ impl Outbox {
             arena: Vec::with_capacity(BATCH * 256),
             ends: Vec::with_capacity(BATCH),
             queue: Vec::with_capacity(BATCH * 4),
-            joining: Joining::default(),
-            apart: 0,
+            backoff: GsoBackoff::default(),
+            no_gso_below: 0,
         }
     }
 
@@ -63,8 +63,8 @@ impl Outbox {
         start..self.arena.len()
     }
 
-    pub fn queue(&mut self, staged: &Range<usize>, to: SocketAddr, joins: Joins) {
-        self.queue.push(Queued { bytes: staged.clone(), to: RawAddr::new(to), joins });
+    pub fn queue(&mut self, staged: &Range<usize>, to: SocketAddr, group: GsoGroup) {
+        self.queue.push(Queued { bytes: staged.clone(), to: RawAddr::new(to), group });
     }
 
     pub fn staged_mut(&mut self, staged: &Range<usize>) -> &mut [u8] {
@@ -83,12 +83,10 @@ impl Outbox {
         self.queue.is_empty()
     }
 
-    /// Datagrams queued.
     pub fn len(&self) -> usize {
         self.queue.len()
     }
 
-    /// Where datagram `at` goes.
     pub fn address(&self, at: usize) -> SocketAddr {
         self.queue[at].to.get()
     }
@@ -97,29 +95,29 @@ impl Outbox {
         self.queue.iter().map(|queued| (queued.to.get(), &self.arena[queued.bytes.clone()]))
     }
 
-    /// Where each packet goes: a datagram, or several that leave as one.
+    /// Returns the destination of each packet. A GSO batch counts as one packet.
     pub fn packets(&self) -> impl Iterator<Item = SocketAddr> {
-        let next = |at: &usize| Some(at + self.joined(*at)).filter(|next| *next < self.len());
+        let next = |at: &usize| Some(at + self.batch_len(*at)).filter(|next| *next < self.len());
         std::iter::successors((!self.is_empty()).then_some(0), next).map(|at| self.address(at))
     }
 
-    /// [`BatchSocket::share`](super::BatchSocket::share).
-    pub fn share(
+    /// See [`BatchSocket::split`](super::BatchSocket::split).
+    pub fn split(
         &mut self,
         other: &mut Self,
-        mut part: impl FnMut(SocketAddr, &mut [u8], &mut [u8]) -> [bool; 2],
+        mut assign: impl FnMut(SocketAddr, &mut [u8], &mut [u8]) -> [bool; 2],
     ) {
-        self.queue.retain(|Queued { bytes, to, joins }| {
+        self.queue.retain(|Queued { bytes, to, group }| {
             let datagram = &mut self.arena[bytes.clone()];
             let copy = other.stage(&[datagram]);
-            let [stays, goes] = part(to.get(), datagram, other.staged_mut(&copy));
-            if goes {
-                other.queue.push(Queued { bytes: copy, to: *to, joins: *joins });
+            let [send_original, send_copy] = assign(to.get(), datagram, other.staged_mut(&copy));
+            if send_copy {
+                other.queue.push(Queued { bytes: copy, to: *to, group: *group });
             } else {
                 other.ends.pop();
                 other.arena.truncate(copy.start);
             }
-            stays
+            send_original
         });
     }
 
@@ -127,26 +125,29 @@ impl Outbox {
         self.queue.clear();
         self.arena.clear();
         self.ends.clear();
-        self.apart = 0;
-        self.joining.flushed();
+        self.no_gso_below = 0;
+        self.backoff.on_flushed();
     }
 
-    /// How many datagrams, from number `at` on, leave as one: neighbours in the arena, to the same address and of the
-    /// same length; the last may be shorter.
-    pub fn joined(&self, at: usize) -> usize {
+    /// Returns the number of datagrams in the GSO batch at index `at`. They are adjacent in the arena, and
+    /// have the same destination and length. The last may be shorter.
+    pub fn batch_len(&self, at: usize) -> usize {
         let first = &self.queue[at];
         let segment = first.bytes.len();
-        if at < self.apart || first.joins == Joins::None || segment == 0 || !self.joining.is_on_for(&first.to)
+        if at < self.no_gso_below
+            || first.group == GsoGroup::None
+            || segment == 0
+            || !self.backoff.allows(&first.to)
         {
             return 1;
         }
         let mut n = 1;
-        while n < JOINED_MAX
+        while n < GSO_SEGMENTS_MAX
             && let Some(next) = self.queue.get(at + n)
-            && next.joins == first.joins
+            && next.group == first.group
             && next.bytes.start == self.queue[at + n - 1].bytes.end
             && (1..=segment).contains(&next.bytes.len())
-            && next.bytes.end - first.bytes.start <= JOINED_BYTES_MAX
+            && next.bytes.end - first.bytes.start <= GSO_BYTES_MAX
             && next.to == first.to
         {
             n += 1;
@@ -157,23 +158,23 @@ impl Outbox {
         n
     }
 
-    /// The kernel refused what begins with datagram `at`, with `error`: whether it may be for not being able to cut it (a
-    /// device of the way without checksums, a path with a smaller MTU, an old kernel). Those leave one by one then.
-    pub fn part(&mut self, at: usize, error: &io::Error) -> bool {
-        let n = self.joined(at);
-        let uncut = matches!(
+    /// Handles a send error at index `at`. If GSO may be the cause (no checksum offload, a smaller path MTU,
+    /// an old kernel), marks the batch for sending individually and returns true.
+    pub fn retry_without_gso(&mut self, at: usize, error: &io::Error) -> bool {
+        let n = self.batch_len(at);
+        let gso_error = matches!(
             error.raw_os_error(),
             Some(libc::EINVAL | libc::EIO | libc::EMSGSIZE | libc::EOPNOTSUPP)
         );
-        if n == 1 || !uncut {
+        if n == 1 || !gso_error {
             return false;
         }
-        self.apart = at + n;
-        self.joining.suspect(at, self.queue[at].to);
+        self.no_gso_below = at + n;
+        self.backoff.on_refused(at, self.queue[at].to);
         true
     }
 
-    /// Sends as many as one call takes, from number `from` on. Returns how many datagrams have left.
+    /// Makes one `sendmmsg` call, starting at index `from`. Returns the number of datagrams sent.
     pub fn send_batch(&mut self, fd: RawFd, from: usize) -> io::Result<usize> {
         // SAFETY: all-zero iovecs and mmsghdrs are valid.
         let mut iov: [libc::iovec; BATCH] = unsafe { mem::zeroed() };
@@ -182,7 +183,7 @@ impl Outbox {
         let mut controls = [Control::default(); BATCH];
         let (mut at, mut used, mut datagrams) = (from, 0, [0; BATCH]);
         while at < self.queue.len() && used < BATCH {
-            let n = self.joined(at);
+            let n = self.batch_len(at);
             let queued = &self.queue[at];
             let bytes = &self.arena[queued.bytes.start..self.queue[at + n - 1].bytes.end];
             iov[used].iov_base = bytes.as_ptr().cast_mut().cast();
@@ -193,7 +194,7 @@ impl Outbox {
             header.msg_iov = &raw mut iov[used];
             header.msg_iovlen = 1;
             if n > 1 {
-                cut_into(header, &mut controls[used], queued.bytes.len() as u16);
+                set_segment_size(header, &mut controls[used], queued.bytes.len() as u16);
             }
             datagrams[used] = n;
             (at, used) = (at + n, used + 1);
@@ -205,9 +206,9 @@ impl Outbox {
             return Err(io::Error::last_os_error());
         }
         let datagrams = &datagrams[..sent as usize];
-        let left = datagrams.iter().sum();
-        self.joining.left(from, from + left);
-        Ok(left)
+        let count = datagrams.iter().sum();
+        self.backoff.on_sent(from, from + count);
+        Ok(count)
     }
 
     /// Sends datagram number `at`.

@@ -1,3 +1,5 @@
+//! Tests of `BatchSocket` on the loopback interface.
+
 use super::*;
 
 fn pair(bind: &str, calls: Calls) -> (BatchSocket, BatchSocket) {
@@ -34,7 +36,7 @@ fn datagrams_arrive_in_order_with_their_source() {
 }
 
 #[test]
-fn a_refused_datagram_is_counted_and_stops_no_other() {
+fn refused_datagram_is_counted_and_skipped() {
     let (mut a, mut b) = pair("127.0.0.1:0", Calls::Batched);
     let good = a.stage(&[b"x"]);
     let huge = a.stage(&[&[0; 70_000]]);
@@ -48,7 +50,7 @@ fn a_refused_datagram_is_counted_and_stops_no_other() {
 }
 
 #[test]
-fn an_oversized_datagram_reads_as_empty() {
+fn oversized_datagram_reads_as_empty() {
     let (mut a, mut b) = pair("127.0.0.1:0", Calls::Batched);
     let large = a.stage(&[&[0; 9001]]);
     a.queue(&large, b.local_addr().unwrap());
@@ -58,25 +60,25 @@ fn an_oversized_datagram_reads_as_empty() {
     assert_eq!(b.stats().oversized, 1);
 }
 
-/// What a receiver gets that has the stack leave together what came together (UDP_GRO).
+/// Receives `n` messages without splitting GRO batches.
 #[cfg(not(portable))]
-fn received_joined(socket: &BatchSocket, n: usize) -> Vec<Vec<u8>> {
+fn receive_unsplit(socket: &BatchSocket, n: usize) -> Vec<Vec<u8>> {
     let mut buffer = vec![0; 1 << 16];
     (0..n)
         .map(|_| {
             let buffer = &mut buffer[..];
             // SAFETY: a buffer of our own and its length.
-            let got = unsafe {
+            let received = unsafe {
                 libc::recv(socket.socket().as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), 0)
             };
-            assert!(got >= 0, "{}", io::Error::last_os_error());
-            buffer[..got as usize].to_vec()
+            assert!(received >= 0, "{}", io::Error::last_os_error());
+            buffer[..received as usize].to_vec()
         })
         .collect()
 }
 
 #[cfg(not(portable))]
-fn set(socket: &BatchSocket, level: libc::c_int, option: libc::c_int) {
+fn enable_option(socket: &BatchSocket, level: libc::c_int, option: libc::c_int) {
     let one: libc::c_int = 1;
     // SAFETY: a pointer to an int and its size.
     let set = unsafe {
@@ -91,38 +93,38 @@ fn set(socket: &BatchSocket, level: libc::c_int, option: libc::c_int) {
     assert_eq!(set, 0, "{}", io::Error::last_os_error());
 }
 
-/// Lengths of what was queued for one address, in order; each datagram holds its number again and again.
-fn queue_joining(socket: &mut BatchSocket, to: SocketAddr, lengths: &[usize]) {
+/// Queues datagrams of the given lengths, each filled with its index.
+fn queue_batchable(socket: &mut BatchSocket, to: SocketAddr, lengths: &[usize]) {
     for (n, bytes) in lengths.iter().enumerate() {
         let staged = socket.stage(&[&vec![n as u8; *bytes]]);
-        socket.queue_joining(&staged, to);
+        socket.queue_batchable(&staged, to);
     }
 }
 
 #[cfg(not(portable))]
 #[test]
-fn neighbours_of_one_length_leave_as_one() {
+fn equal_lengths_form_gso_batch() {
     let (mut a, b) = pair("127.0.0.1:0", Calls::Batched);
-    set(&b, libc::SOL_UDP, libc::UDP_GRO);
+    enable_option(&b, libc::SOL_UDP, libc::UDP_GRO);
     let to = b.local_addr().unwrap();
-    // A shorter one ends its row, a longer one begins another, an empty one is alone.
-    queue_joining(&mut a, to, &[100, 100, 100, 40, 40, 60, 0, 60]);
+    // A shorter datagram ends its batch, a longer one starts the next, and an empty one is sent alone.
+    queue_batchable(&mut a, to, &[100, 100, 100, 40, 40, 60, 0, 60]);
     let alone = a.stage(&[&[8; 60]]);
     a.queue(&alone, to);
     a.flush().unwrap();
-    let lengths: Vec<usize> = received_joined(&b, 6).iter().map(Vec::len).collect();
+    let lengths: Vec<usize> = receive_unsplit(&b, 6).iter().map(Vec::len).collect();
     assert_eq!(lengths, [340, 40, 60, 0, 60, 60]);
     assert_eq!((a.stats().sent, a.stats().syscalls), (9, 1));
 }
 
 #[test]
-fn what_left_as_one_arrives_one_by_one() {
+fn gso_batch_is_segmented_without_gro() {
     for bind in ["127.0.0.1:0", "[::1]:0"] {
         let (mut a, mut b) = pair(bind, Calls::Batched);
         let (_, mut c) = pair(bind, Calls::Batched);
         let lengths = [[200; 150].as_slice(), &[1400; 100], &[3]].concat();
-        queue_joining(&mut a, b.local_addr().unwrap(), &lengths);
-        queue_joining(&mut a, c.local_addr().unwrap(), &[70, 70]);
+        queue_batchable(&mut a, b.local_addr().unwrap(), &lengths);
+        queue_batchable(&mut a, c.local_addr().unwrap(), &[70, 70]);
         a.flush().unwrap();
         assert_eq!((a.stats().sent, a.stats().syscalls), (253, if PORTABLE { 253 } else { 1 }));
         for (socket, lengths) in [(&mut b, &lengths[..]), (&mut c, &[70, 70])] {
@@ -142,13 +144,13 @@ fn what_left_as_one_arrives_one_by_one() {
 
 #[cfg(not(portable))]
 #[test]
-fn a_kernel_that_refuses_to_cut_gets_them_one_by_one() {
+fn refused_gso_falls_back_to_single_datagrams() {
     let (mut a, mut b) = pair("127.0.0.1:0", Calls::Batched);
-    // Without checksums nothing can be cut.
-    set(&a, libc::SOL_SOCKET, libc::SO_NO_CHECK);
+    // The kernel refuses GSO without checksums.
+    enable_option(&a, libc::SOL_SOCKET, libc::SO_NO_CHECK);
     let to = b.local_addr().unwrap();
     for _ in 0..2 {
-        queue_joining(&mut a, to, &[9; 20]);
+        queue_batchable(&mut a, to, &[9; 20]);
         a.flush().unwrap();
         assert_eq!(b.receive().unwrap().datagrams, 20);
         assert_eq!(b.datagram(19).0, [19; 9]);
@@ -157,41 +159,41 @@ fn a_kernel_that_refuses_to_cut_gets_them_one_by_one() {
     assert_eq!(a.stats().syscalls, 3, "it is not tried again at once");
 }
 
-/// Sends rows to an address to which nothing can be sent, and to `to`; what arrives must have left as one.
+/// Sends batches to an invalid address and a valid one, and checks that the valid one still gets GSO.
 #[cfg(not(portable))]
-fn answered_beside(nowhere: SocketAddr) -> SocketStats {
+fn send_with_invalid(invalid: SocketAddr) -> SocketStats {
     let (mut a, b) = pair("127.0.0.1:0", Calls::Batched);
-    set(&b, libc::SOL_UDP, libc::UDP_GRO);
+    enable_option(&b, libc::SOL_UDP, libc::UDP_GRO);
     let to = b.local_addr().unwrap();
     for _ in 0..2 {
-        queue_joining(&mut a, nowhere, &[9; 20]);
-        queue_joining(&mut a, to, &[9; 20]);
+        queue_batchable(&mut a, invalid, &[9; 20]);
+        queue_batchable(&mut a, to, &[9; 20]);
         a.flush().unwrap();
-        assert_eq!(received_joined(&b, 1)[0].len(), 180);
+        assert_eq!(receive_unsplit(&b, 1)[0].len(), 180);
     }
     a.stats()
 }
 
 #[cfg(not(portable))]
 #[test]
-fn an_address_without_an_answer_parts_only_what_goes_there() {
-    // Anybody can send from port 0.
-    let stats = answered_beside("127.0.0.1:0".parse().unwrap());
+fn invalid_destination_does_not_disable_gso() {
+    // A client can forge source port 0. The error for it looks like a refusal of GSO.
+    let stats = send_with_invalid("127.0.0.1:0".parse().unwrap());
     assert_eq!((stats.sent, stats.send_failed, stats.parted), (40, 40, 2));
-    // No way there: not for the cutting, so it is lost as one.
-    let stats = answered_beside("255.255.255.255:9".parse().unwrap());
+    // This error is unrelated to GSO, so the batch is not retried.
+    let stats = send_with_invalid("255.255.255.255:9".parse().unwrap());
     assert_eq!((stats.sent, stats.send_failed, stats.parted), (40, 40, 0));
 }
 
 #[cfg(not(portable))]
 #[test]
-fn what_left_as_one_is_received_as_one() {
+fn gro_batch_is_split_into_datagrams() {
     for bind in ["127.0.0.1:0", "[::1]:0"] {
         let (mut a, mut b) = pair(bind, Calls::Batched);
-        b.take_joined();
+        b.enable_gro();
         let to = b.local_addr().unwrap();
         let lengths = [200, 200, 200, 70, 9, 0, 30];
-        queue_joining(&mut a, to, &lengths);
+        queue_batchable(&mut a, to, &lengths);
         a.flush().unwrap();
         assert_eq!(b.receive().unwrap(), Received { datagrams: lengths.len(), more: false });
         assert_eq!((b.stats().received, b.stats().syscalls), (lengths.len() as u64, 1));
@@ -204,15 +206,15 @@ fn what_left_as_one_is_received_as_one() {
 
 #[cfg(not(portable))]
 #[test]
-fn more_may_wait_behind_a_full_receive_only() {
+fn more_is_set_only_when_ring_is_full() {
     let (mut a, mut b) = pair("127.0.0.1:0", Calls::Batched);
-    b.take_joined();
+    b.enable_gro();
     let to = b.local_addr().unwrap();
-    queue_joining(&mut a, to, &[60; 100]);
+    queue_batchable(&mut a, to, &[60; 100]);
     a.flush().unwrap();
     // Two messages of 64 and 36.
     assert_eq!(b.receive().unwrap(), Received { datagrams: 100, more: false });
-    queue_joining(&mut a, to, &[60; BATCH]);
+    queue_batchable(&mut a, to, &[60; BATCH]);
     a.flush().unwrap();
     assert_eq!(b.receive().unwrap(), Received { datagrams: BATCH, more: false }, "in one message");
     for i in 0..=BATCH as u8 {
@@ -225,17 +227,17 @@ fn more_may_wait_behind_a_full_receive_only() {
 }
 
 #[test]
-fn what_is_too_large_reads_as_empty_in_company_too() {
+fn oversized_gro_segments_read_as_empty() {
     let (mut a, mut b) = pair("127.0.0.1:0", Calls::Batched);
-    b.take_joined();
+    b.enable_gro();
     let to = b.local_addr().unwrap();
-    queue_joining(&mut a, to, &[9001, 9001, 9001, 100]);
+    queue_batchable(&mut a, to, &[9001, 9001, 9001, 100]);
     let large = a.stage(&[&[0; 10_000]]);
     a.queue(&large, to);
     a.flush().unwrap();
     let n = b.receive().unwrap().datagrams;
     assert_eq!(n, 5);
     let lengths: Vec<_> = (0..n).map(|i| b.datagram(i).0.len()).collect();
-    assert_eq!(lengths, [0, 0, 0, 100, 0], "and what is not is read");
+    assert_eq!(lengths, [0, 0, 0, 100, 0], "the short segment is intact");
     assert_eq!(b.stats().oversized, 4);
 }

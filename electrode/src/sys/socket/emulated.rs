@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_ends_at_its_first_error() {
+    fn batch_ends_at_first_error() {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.connect(socket.local_addr().unwrap()).unwrap();
         let fd = socket.as_raw_fd();

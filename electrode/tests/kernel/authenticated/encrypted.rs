@@ -5,12 +5,12 @@ use electrode::auth::{Key, Keys, PREPARE_OVERHEAD_BYTES};
 use electrode::config::{Backend, EndpointConfig, UdpSend};
 use electrode::fabric::{BpfFs, Fabric, Family};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::{Endpoint, Error, kept};
+use electrode::{Endpoint, Error, pinned_log};
 
-use crate::common::actor::{Actor, Prepare};
 use crate::common::capture::{Capture, Tap};
-use crate::common::group::{Seen, commit_together, group, open, round};
+use crate::common::group::{Recorder, commit_together, group, open, round};
 use crate::common::hosts::fabric;
+use crate::common::mock_peer::{MockPeer, Prepare};
 use crate::common::privileged;
 
 /// Key 1 only authenticates.
@@ -24,8 +24,8 @@ fn with(backend: Backend, id: u32) -> impl Fn(&mut EndpointConfig) {
 }
 
 #[test]
-fn batches_fragments_and_messages_arrive_without_plaintext_on_the_wire() {
-    if !privileged("batches_fragments_and_messages_arrive_without_plaintext_on_the_wire") {
+fn no_plaintext_on_the_wire() {
+    if !privileged("no_plaintext_on_the_wire") {
         return;
     }
     for (backend, id) in
@@ -34,7 +34,7 @@ fn batches_fragments_and_messages_arrive_without_plaintext_on_the_wire() {
         let fabric = fabric(3, Family::V4);
         let capture = Capture::new(fabric.host(1).netns(), "eth0", Tap::Wire);
         let mut endpoints = group(&fabric, 3, with(backend, id));
-        endpoints[0].send_trains(true);
+        endpoints[0].set_gso(true);
         let full = PAYLOAD_BYTES_MAX - PREPARE_OVERHEAD_BYTES;
         commit_together(&mut endpoints, &[full, full - 100, full, 0]);
         if backend == Backend::Ebpf {
@@ -46,12 +46,13 @@ fn batches_fragments_and_messages_arrive_without_plaintext_on_the_wire() {
         commit_together(&mut endpoints, &[PAYLOAD_BYTES_MAX]);
         let message = [9; PAYLOAD_BYTES_MAX];
         for behind_black_hole in [ReplicaSet::EMPTY, ReplicaSet::EMPTY.with(ReplicaId(1))] {
-            endpoints[0].set_narrow(behind_black_hole, 600);
+            endpoints[0].set_mtu_black_holes(behind_black_hole, 600);
             commit_together(&mut endpoints, &[full]);
             endpoints[0].send_to_member(ReplicaId(1), &message).unwrap();
             endpoints[0].broadcast_message(ReplicaSet::all(3), &message).unwrap();
             endpoints[0].flush().unwrap();
-            Seen::default().until(&mut endpoints[1], "both messages", |seen| seen.messages == [message; 2]);
+            Recorder::default()
+                .until(&mut endpoints[1], "both messages", |seen| seen.messages == [message; 2]);
         }
         // Every payload repeats one byte.
         let is_plaintext = |bytes: &[u8]| bytes[0] != 0 && bytes.iter().all(|byte| *byte == bytes[0]);
@@ -63,19 +64,19 @@ fn batches_fragments_and_messages_arrive_without_plaintext_on_the_wire() {
 fn follower_with_undrained_ops(fabric: &Fabric, logs: Option<&BpfFs>) -> Endpoint {
     let mut leader = open(fabric, 2, 0, &with(Backend::Udp(UdpSend::Mmsg), 1));
     let mut follower = open(fabric, 2, 1, &with(Backend::Ebpf, 1));
-    logs.inspect(|logs| follower.keep_log(&logs.path().join("log")).unwrap());
+    logs.inspect(|logs| follower.pin_log(&logs.path().join("log")).unwrap());
     follower.set_keys(&Keys::new(key(1)).with(key(2)).unwrap()).unwrap();
     leader.gate().lead(View(0), OpNumber(0)).unwrap();
     follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
     for id in [1, 2] {
         leader.set_keys(&Keys::new(key(id))).unwrap();
         leader.elec_broadcast(&round(2, id.into(), 0, 1), b"acknowledged").unwrap();
-        Seen::default().until(&mut leader, "a quorum", |seen| !seen.quorums.is_empty());
+        Recorder::default().until(&mut leader, "a quorum", |seen| !seen.quorums.is_empty());
     }
     follower
 }
 
-fn payloads(seen: &Seen) -> Vec<&[u8]> {
+fn payloads(seen: &Recorder) -> Vec<&[u8]> {
     seen.log.iter().map(|entry| &entry.payload[..]).collect()
 }
 
@@ -84,35 +85,36 @@ fn acknowledged_ops_are_delivered_after_their_key_is_dropped() {
     if !privileged("acknowledged_ops_are_delivered_after_their_key_is_dropped") {
         return;
     }
-    let (fabric, mut seen) = (fabric(2, Family::V4), Seen::default());
+    let (fabric, mut seen) = (fabric(2, Family::V4), Recorder::default());
     let mut follower = follower_with_undrained_ops(&fabric, None);
     follower.set_keys(&Keys::new(key(1))).unwrap();
-    follower.gate().freeze(&mut |event| seen.take(&event)).unwrap();
+    follower.gate().freeze(&mut |event| seen.record(&event)).unwrap();
     assert_eq!(payloads(&seen), [b"acknowledged"; 2]);
 }
 
 #[test]
-fn a_pinned_log_is_decrypted_or_reported_as_incomplete() {
-    if !privileged("a_pinned_log_is_decrypted_or_reported_as_incomplete") {
+fn pinned_log_is_decrypted_or_reported_incomplete() {
+    if !privileged("pinned_log_is_decrypted_or_reported_incomplete") {
         return;
     }
     for (last_key, readable) in [(2, 2), (4, 1)] {
-        let (fabric, logs, mut seen) = (fabric(2, Family::V4), BpfFs::new().unwrap(), Seen::default());
+        let (fabric, logs, mut seen) = (fabric(2, Family::V4), BpfFs::new().unwrap(), Recorder::default());
         follower_with_undrained_ops(&fabric, Some(&logs)).set_keys(&Keys::new(key(last_key))).unwrap();
-        let is_complete =
-            kept::take(&logs.path().join("log"), OpNumber(0), View(0), &mut |event| seen.take(&event));
+        let is_complete = pinned_log::take(&logs.path().join("log"), OpNumber(0), View(0), &mut |event| {
+            seen.record(&event)
+        });
         assert_eq!(is_complete.unwrap(), readable == 2);
         assert_eq!(payloads(&seen), vec![b"acknowledged"; readable]);
     }
 }
 
 #[test]
-fn a_follower_that_cannot_decrypt_an_acknowledged_op_cannot_vote() {
-    if !privileged("a_follower_that_cannot_decrypt_an_acknowledged_op_cannot_vote") {
+fn undecryptable_op_prevents_voting() {
+    if !privileged("undecryptable_op_prevents_voting") {
         return;
     }
     let fabric = fabric(2, Family::V4);
-    let leader = Actor::new(&fabric, 0).with_keys(&Keys::new(key(2)));
+    let leader = MockPeer::new(&fabric, 0).with_keys(&Keys::new(key(2)));
     let mut follower = open(&fabric, 2, 1, &with(Backend::Ebpf, 2));
     follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
     leader.prepare(follower.local_addr(), &Prepare { leader_epoch: 0x8001, ..Prepare::op(1) });

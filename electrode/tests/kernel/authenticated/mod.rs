@@ -1,14 +1,14 @@
-//! A group with a key, and a hostile neighbour on the same bridge without it (F4): it sees every frame, spoofs any
-//! member's addresses, forges, changes, floods, and sends again what it has kept. Nothing of it changes anything,
-//! and the counters tell what was refused.
+//! Tests of authentication (F4) against an attacker on the same bridge. It captures, spoofs, forges,
+//! modifies, floods and replays packets, but lacks the key. No attack may change any state, and each
+//! rejection must be counted.
 
 mod acks;
 mod encrypted;
 mod flood;
 mod follower;
-mod half;
+mod key_mismatch;
 mod leader;
-mod mapped;
 mod passed_up;
 mod rotation;
 mod target;
+mod toctou;

@@ -1,12 +1,12 @@
-//! What the programs pass up unseen, user space judges: it believes nothing that is made without the key either.
+//! User space authenticates the packets that the programs pass up unchecked.
 
 use std::time::Instant;
 
-use super::target::{At, EVERYWHERE, N, actor};
-use crate::common::actor::Prepare;
+use super::target::{N, RX_PATHS, RxPath, keyed_peer};
 use crate::common::attacker::{Attacker, forgeries, keys, with_other_slot};
-use crate::common::group::{Seen, open};
+use crate::common::group::{Recorder, open};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
+use crate::common::mock_peer::Prepare;
 use crate::common::privileged;
 
 use electrode::Endpoint;
@@ -17,10 +17,10 @@ use electrode::types::{OpNumber, ReplicaId, View};
 
 /// How the packets get past the program.
 #[derive(Copy, Clone, Debug)]
-enum By {
+enum Bypass {
     /// Its offload is switched off.
     OffloadOff,
-    /// In frames to everybody.
+    /// The frames have the broadcast MAC address.
     Broadcast,
 }
 
@@ -29,60 +29,60 @@ fn refused(endpoint: &Endpoint, verdict: Verdict) -> u64 {
     stats.refused.iter().find(|(v, _)| *v == verdict).map_or(0, |(_, n)| *n)
 }
 
-fn passed_up(family: Family, at: At, by: By) {
+fn passed_up(family: Family, path: RxPath, bypass: Bypass) {
     let fabric = fabric(N + 1, family);
-    let _stubs = at.stubs(&fabric);
-    let (leader, attacker) = (actor(&fabric, 0), Attacker::new(&fabric, N));
+    let _stubs = path.stubs(&fabric);
+    let (leader, attacker) = (keyed_peer(&fabric, 0), Attacker::new(&fabric, N));
     let mut follower = open(&fabric, N, 1, &|c: &mut EndpointConfig| {
-        at.configure(c, &keys(2));
-        c.offloads.fast_ack = matches!(by, By::Broadcast);
+        path.configure(c, &keys(2));
+        c.offloads.fast_ack = matches!(bypass, Bypass::Broadcast);
     });
     follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
     let send = |datagrams: &[Vec<u8>]| {
         let mut frames: Vec<_> = datagrams.iter().map(|d| attacker.spoof(0, 1, d)).collect();
-        if matches!(by, By::Broadcast) {
+        if matches!(bypass, Bypass::Broadcast) {
             frames.iter_mut().for_each(|frame| frame[..6].fill(0xff));
         }
         attacker.send(&frames);
     };
-    let unseen = match by {
-        By::OffloadOff => Verdict::PassOffloadOff,
-        By::Broadcast => Verdict::PassHardwareAddress,
+    let pass_verdict = match bypass {
+        Bypass::OffloadOff => Verdict::PassOffloadOff,
+        Bypass::Broadcast => Verdict::PassHardwareAddress,
     };
 
-    let story = format!("{family:?}, {at:?}, {by:?}");
-    let mut seen = Seen::default();
+    let context = format!("{family:?}, {path:?}, {bypass:?}");
+    let mut seen = Recorder::default();
     let (next, commit) = (leader.datagram(&Prepare::op(1)), leader.commit_datagram(1, 1));
-    let alive = follower.last_leader_ns();
+    let last_heartbeat = follower.last_leader_ns();
     let mut expected = [0, 0];
-    for honest in [&next, &commit] {
-        let forged = forgeries(honest);
+    for genuine in [&next, &commit] {
+        let forged = forgeries(genuine);
         expected = [expected[0] + forged.len() as u64, expected[1] + 1];
-        send(&[forged, vec![with_other_slot(honest)]].concat());
-        let since = Instant::now();
+        send(&[forged, vec![with_other_slot(genuine)]].concat());
+        let started = Instant::now();
         while [Verdict::DropTag, Verdict::DropKey].map(|v| refused(&follower, v)) != expected {
-            assert!(since.elapsed() < DEADLINE, "{story}: {:?}", follower.stats());
+            assert!(started.elapsed() < DEADLINE, "{context}: {:?}", follower.stats());
             seen.poll(&mut follower);
             std::thread::yield_now();
         }
-        assert_eq!((seen.log.len(), seen.commit, follower.held().0), (0, 0, 0), "{story}");
-        assert_eq!(follower.last_leader_ns(), alive, "{story}: a sign of life");
+        assert_eq!((seen.log.len(), seen.commit, follower.last_op().0), (0, 0, 0), "{context}");
+        assert_eq!(follower.last_leader_ns(), last_heartbeat, "{context}: counted as a heartbeat");
     }
     send(&[next]);
-    seen.until(&mut follower, &story, |s| s.log.len() == 1);
-    wait_until(&story, || follower.stats().unwrap().kernel(unseen) > 0);
-    assert_eq!(follower.stats().unwrap().logged_by_kernel, 0, "{story}");
+    seen.until(&mut follower, &context, |s| s.log.len() == 1);
+    wait_until(&context, || follower.stats().unwrap().kernel(pass_verdict) > 0);
+    assert_eq!(follower.stats().unwrap().logged_by_kernel, 0, "{context}");
 }
 
 #[test]
-fn user_space_believes_nothing_that_the_programs_have_not_judged() {
-    if !privileged("user_space_believes_nothing_that_the_programs_have_not_judged") {
+fn user_space_rejects_forgeries_that_bypass_the_program() {
+    if !privileged("user_space_rejects_forgeries_that_bypass_the_program") {
         return;
     }
     for family in [Family::V4, Family::V6] {
-        for at in EVERYWHERE.into_iter().filter(|at| *at != At::UserSpace) {
-            passed_up(family, at, By::OffloadOff);
-            passed_up(family, at, By::Broadcast);
+        for path in RX_PATHS.into_iter().filter(|path| *path != RxPath::UserSpace) {
+            passed_up(family, path, Bypass::OffloadOff);
+            passed_up(family, path, Bypass::Broadcast);
         }
     }
 }

@@ -1,27 +1,27 @@
-//! A change of keys while rounds go on.
+//! Key rotation under load.
 
 use std::time::Instant;
 
-use super::target::{N, everywhere, liar};
-use crate::common::actor::Prepare;
+use super::target::{N, for_each_path, forger};
 use crate::common::attacker::{Attacker, key, keys};
-use crate::common::group::{Seen, group, round};
+use crate::common::group::{Recorder, group, round};
 use crate::common::hosts::DEADLINE;
+use crate::common::mock_peer::Prepare;
 use crate::common::privileged;
 
 use electrode::Endpoint;
 use electrode::abi::Verdict;
 use electrode::auth::Keys;
 
-/// Two keys are valid meanwhile: no round is lost, and no packet refused.
+/// Two keys overlap during the rotation, so no packet is rejected.
 #[test]
 fn keys_change_under_traffic() {
     if !privileged("keys_change_under_traffic") {
         return;
     }
-    everywhere(|fabric, at| {
-        let mut endpoints = group(fabric, N, |c| at.configure(c, &keys(1)));
-        let mut seen: Vec<_> = (0..N).map(|_| Seen::default()).collect();
+    for_each_path(|fabric, path| {
+        let mut endpoints = group(fabric, N, |c| path.configure(c, &keys(1)));
+        let mut seen: Vec<_> = (0..N).map(|_| Recorder::default()).collect();
         let mut op = 0;
         let mut rounds = |endpoints: &mut [Endpoint], change: Option<(usize, &Keys)>| {
             // Rounds are in flight while the key changes.
@@ -33,9 +33,9 @@ fn keys_change_under_traffic() {
             if let Some((member, keys)) = change {
                 endpoints[member].set_keys(keys).unwrap();
             }
-            let since = Instant::now();
+            let started = Instant::now();
             while seen[0].quorums.last() != Some(&op) {
-                assert!(since.elapsed() < DEADLINE, "{at:?}: {:?}", endpoints[0].stats());
+                assert!(started.elapsed() < DEADLINE, "{path:?}: {:?}", endpoints[0].stats());
                 for (endpoint, seen) in endpoints.iter_mut().zip(&mut seen) {
                     seen.poll(endpoint);
                 }
@@ -54,32 +54,33 @@ fn keys_change_under_traffic() {
             }
         }
         let ops = 5 * (1 + 3 * 3 * N as u64);
-        assert_eq!(seen[0].quorums, (1..=ops).collect::<Vec<_>>(), "{at:?}");
+        assert_eq!(seen[0].quorums, (1..=ops).collect::<Vec<_>>(), "{path:?}");
         for endpoint in &endpoints {
             let stats = endpoint.stats().unwrap();
-            let wrong = [Verdict::DropTag, Verdict::DropKey, Verdict::DropTarget, Verdict::DropAckFailed];
+            let rejections =
+                [Verdict::DropTag, Verdict::DropKey, Verdict::DropTarget, Verdict::DropAckFailed];
             let refused: u64 = stats
                 .kernel
                 .iter()
                 .chain(&stats.refused)
-                .filter(|(v, _)| wrong.contains(v))
+                .filter(|(v, _)| rejections.contains(v))
                 .map(|(_, n)| n)
                 .sum();
-            assert_eq!(refused, 0, "{at:?}: {stats:?}");
+            assert_eq!(refused, 0, "{path:?}: {stats:?}");
         }
-        // The first key is gone from everybody.
+        // The first key is no longer accepted.
         let attacker = Attacker::new(fabric, N);
-        let late = liar(fabric, 0, 1);
+        let stale_sender = forger(fabric, 0, 1);
         let follower = &mut endpoints[1];
         let count = |follower: &Endpoint| {
             let stats = follower.stats().unwrap();
             let all = stats.kernel.iter().chain(&stats.refused);
             all.filter(|(v, _)| *v == Verdict::DropKey).map(|(_, n)| n).sum::<u64>()
         };
-        attacker.send_as(0, 1, &[late.datagram(&Prepare::op(ops + 1))]);
-        let since = Instant::now();
+        attacker.send_as(0, 1, &[stale_sender.datagram(&Prepare::op(ops + 1))]);
+        let started = Instant::now();
         while count(follower) == 0 {
-            assert!(since.elapsed() < DEADLINE, "{at:?}");
+            assert!(started.elapsed() < DEADLINE, "{path:?}");
             seen[1].poll(follower);
         }
     });

@@ -1,12 +1,12 @@
-//! One endpoint under attack, wherever packets are judged, and what must not have changed afterwards.
+//! The endpoint under attack, with assertions that its state is unchanged.
 
 use std::time::{Duration, Instant};
 
-use crate::common::actor::Actor;
 use crate::common::attacker::{Attacker, keys, mutations};
-use crate::common::group::{PORT, Seen, open};
+use crate::common::group::{PORT, Recorder, open};
 use crate::common::hosts::{DEADLINE, fabric, pass_stubs};
-use crate::common::memory::Memory;
+use crate::common::map_snapshot::MapSnapshot;
+use crate::common::mock_peer::MockPeer;
 
 use electrode::abi::Verdict;
 use electrode::auth::{self, Keys};
@@ -20,20 +20,24 @@ use zerocopy::IntoBytes;
 /// Members; the host after the last one is the attacker's.
 pub const N: usize = 3;
 
-/// The programs' clock is coarse: a sign of life within the same tick would not show.
+/// The programs' clock is coarse, so a heartbeat within the same tick would go unnoticed.
 pub const CLOCK_TICK: Duration = Duration::from_millis(20);
 
-/// Who judges what arrives.
+/// Where incoming packets are authenticated.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum At {
+pub enum RxPath {
     Kernel(Hook),
     UserSpace,
 }
 
-pub const EVERYWHERE: [At; 4] =
-    [At::Kernel(Hook::Tc), At::Kernel(Hook::Xdp), At::Kernel(Hook::XdpGeneric), At::UserSpace];
+pub const RX_PATHS: [RxPath; 4] = [
+    RxPath::Kernel(Hook::Tc),
+    RxPath::Kernel(Hook::Xdp),
+    RxPath::Kernel(Hook::XdpGeneric),
+    RxPath::UserSpace,
+];
 
-impl At {
+impl RxPath {
     pub fn configure(self, config: &mut EndpointConfig, keys: &Keys) {
         config.keys = Some(keys.clone());
         match self {
@@ -42,22 +46,22 @@ impl At {
         }
     }
 
-    /// What native XDP on virtual cables needs.
+    /// Attaches the pass stubs that native XDP needs on veth.
     pub fn stubs(self, fabric: &Fabric) -> Vec<PassStub> {
         if self == Self::Kernel(Hook::Xdp) { pass_stubs(fabric) } else { Vec::new() }
     }
 
-    pub fn memory(self, fabric: &Fabric, host: usize) -> Option<Memory> {
-        (self != Self::UserSpace).then(|| Memory::of(fabric.host(host)))
+    pub fn snapshot(self, fabric: &Fabric, host: usize) -> Option<MapSnapshot> {
+        (self != Self::UserSpace).then(|| MapSnapshot::of(fabric.host(host)))
     }
 }
 
-pub fn everywhere(test: impl Fn(&Fabric, At)) {
+pub fn for_each_path(test: impl Fn(&Fabric, RxPath)) {
     for family in [Family::V4, Family::V6] {
-        for at in EVERYWHERE {
+        for path in RX_PATHS {
             let fabric = fabric(N + 1, family);
-            let _stubs = at.stubs(&fabric);
-            test(&fabric, at);
+            let _stubs = path.stubs(&fabric);
+            test(&fabric, path);
         }
     }
 }
@@ -65,33 +69,32 @@ pub fn everywhere(test: impl Fn(&Fabric, At)) {
 /// One endpoint under attack.
 pub struct Target<'f> {
     pub fabric: &'f Fabric,
-    pub at: At,
+    pub path: RxPath,
     pub endpoint: Endpoint,
-    pub seen: Seen,
+    pub seen: Recorder,
     pub host: usize,
-    /// A client.
-    pub stranger: Origin,
+    pub client: Origin,
 }
 
 impl<'f> Target<'f> {
-    pub fn new(fabric: &'f Fabric, at: At, host: usize) -> Self {
-        let endpoint = open(fabric, N, host, &|c: &mut EndpointConfig| at.configure(c, &keys(2)));
+    pub fn new(fabric: &'f Fabric, path: RxPath, host: usize) -> Self {
+        let endpoint = open(fabric, N, host, &|c: &mut EndpointConfig| path.configure(c, &keys(2)));
         let config_hash = auth::config_hash(0, true);
-        let stranger = Origin { group: 1, config_hash, sender: None, incarnation: 1 };
-        Self { fabric, at, endpoint, seen: Seen::default(), host, stranger }
+        let client = Origin { group: 1, config_hash, sender: None, incarnation: 1 };
+        Self { fabric, path, endpoint, seen: Recorder::default(), host, client }
     }
 
-    /// How often a verdict was given, by whoever gives it here.
+    /// Returns a verdict's count, from the program or from user space.
     pub fn count(&self, verdict: Verdict) -> u64 {
         let stats = self.endpoint.stats().unwrap();
         let refused = stats.refused.iter().find(|(v, _)| *v == verdict).map_or(0, |(_, n)| *n);
-        if self.at == At::UserSpace { refused } else { stats.kernel(verdict) }
+        if self.path == RxPath::UserSpace { refused } else { stats.kernel(verdict) }
     }
 
-    /// Packets judged; neighbours' own chatter is not.
-    pub fn judged(&self) -> u64 {
+    /// Returns the number of incoming packets with a verdict, excluding unrelated traffic such as ARP.
+    pub fn verdict_total(&self) -> u64 {
         let stats = self.endpoint.stats().unwrap();
-        if self.at == At::UserSpace {
+        if self.path == RxPath::UserSpace {
             return stats.malformed + stats.refused.iter().map(|(_, n)| n).sum::<u64>();
         }
         let others = [Verdict::PassForeign, Verdict::Rang];
@@ -103,37 +106,42 @@ impl<'f> Target<'f> {
 
     /// Polls until `done`, without arming any doorbell.
     pub fn until(&mut self, what: &str, mut done: impl FnMut(&Self) -> bool) {
-        let since = Instant::now();
+        let started = Instant::now();
         while !done(self) {
-            assert!(since.elapsed() < DEADLINE, "{what}: {:?} {:?}", self.seen, self.endpoint.stats());
+            assert!(started.elapsed() < DEADLINE, "{what}: {:?} {:?}", self.seen, self.endpoint.stats());
             self.seen.poll(&mut self.endpoint);
             std::thread::yield_now();
         }
         self.seen.poll(&mut self.endpoint);
     }
 
-    /// What `attack` sends changes nothing at all: neither the memory that is shared with the programs nor what the
-    /// application is told.
-    pub fn unmoved(&mut self, what: &str, attack: impl FnOnce(&mut Self)) {
-        let what = format!("{what}, {:?}", self.at);
-        let before = self.at.memory(self.fabric, self.host);
-        let known = |t: &Self| {
+    /// Asserts that `attack` changes neither the BPF maps nor the state that the application sees.
+    pub fn assert_no_effect(&mut self, what: &str, attack: impl FnOnce(&mut Self)) {
+        let what = format!("{what}, {:?}", self.path);
+        let before = self.path.snapshot(self.fabric, self.host);
+        let state = |t: &Self| {
             let acked: Vec<_> = (0..N).map(|i| t.endpoint.acked(ReplicaId(i as u8))).collect();
             let seen = (t.seen.log.len(), t.seen.commit, t.seen.quorums.clone(), t.seen.gaps.clone());
-            (acked, seen, t.seen.newer_views, t.endpoint.held(), t.endpoint.last_leader_ns())
+            (acked, seen, t.seen.newer_views, t.endpoint.last_op(), t.endpoint.last_leader_ns())
         };
-        let knew = known(self);
+        let state_before = state(self);
         attack(self);
         self.seen.poll(&mut self.endpoint);
-        assert_eq!(known(self), knew, "{what}");
+        assert_eq!(state(self), state_before, "{what}");
         if let Some(before) = before {
-            Memory::of(self.fabric.host(self.host)).assert_as(&before, &what);
+            MapSnapshot::of(self.fabric.host(self.host)).assert_unchanged(&before, &what);
         }
     }
 
-    /// Every datagram brings its verdict, and nothing else.
-    pub fn refused(&mut self, attacker: &Attacker<'_>, from: usize, datagrams: &[Vec<u8>], verdict: Verdict) {
-        self.unmoved(verdict.name(), |target| {
+    /// Asserts that every datagram gets `verdict` and has no effect.
+    pub fn assert_rejected(
+        &mut self,
+        attacker: &Attacker<'_>,
+        from: usize,
+        datagrams: &[Vec<u8>],
+        verdict: Verdict,
+    ) {
+        self.assert_no_effect(verdict.name(), |target| {
             let (before, messages) = (target.count(verdict), target.seen.messages.len());
             attacker.send_as(from, target.host, datagrams);
             let all = before + datagrams.len() as u64;
@@ -143,22 +151,21 @@ impl<'f> Target<'f> {
         });
     }
 
-    /// Every byte of a datagram changed, one at a time: each is refused, for one reason or another.
-    pub fn refuses_mutations(&mut self, attacker: &Attacker<'_>, from: usize, honest: &[u8]) {
-        self.unmoved("mutations", |target| {
-            let (changed, before) = (mutations(honest), target.judged());
+    /// Asserts that changing any one byte of the datagram gets it rejected.
+    pub fn assert_mutations_rejected(&mut self, attacker: &Attacker<'_>, from: usize, genuine: &[u8]) {
+        self.assert_no_effect("mutations", |target| {
+            let (changed, before) = (mutations(genuine), target.verdict_total());
             attacker.send_as(from, target.host, &changed);
-            target.until("mutations", |t| t.judged() >= before + changed.len() as u64);
+            target.until("mutations", |t| t.verdict_total() >= before + changed.len() as u64);
         });
     }
 
-    /// What a neighbour sends that brings no verdict of its own each: it is over when a stranger's message, sent behind
-    /// it, has come.
-    pub fn unmoved_by(&mut self, what: &str, attacker: &Attacker<'_>, mut frames: Vec<Vec<u8>>) {
+    /// Asserts that the frames have no effect. They do not all get a verdict, so a client message marks their end.
+    pub fn assert_frames_ignored(&mut self, what: &str, attacker: &Attacker<'_>, mut frames: Vec<Vec<u8>>) {
         let marker = format!("{what}: the end").into_bytes();
-        let header = self.stranger.message(View(0), ReplicaSet::EMPTY, marker.len() as u16);
+        let header = self.client.message(View(0), ReplicaSet::EMPTY, marker.len() as u16);
         frames.push(attacker.spoof(N, self.host, &[header.as_bytes(), &marker].concat()));
-        self.unmoved(what, |target| {
+        self.assert_no_effect(what, |target| {
             target.seen.messages.clear();
             attacker.send(&frames);
             target.until("the marker", |t| t.seen.messages.contains(&marker));
@@ -166,12 +173,12 @@ impl<'f> Target<'f> {
     }
 }
 
-pub fn actor(fabric: &Fabric, i: usize) -> Actor {
-    Actor::new(fabric, i).with_keys(&keys(2))
+pub fn keyed_peer(fabric: &Fabric, i: usize) -> MockPeer {
+    MockPeer::new(fabric, i).with_keys(&keys(2))
 }
 
-/// Makes what a member would make if the group had that key. It sends nothing, so it may be anywhere.
-pub fn liar(fabric: &Fabric, member: usize, id: u32) -> Actor {
+/// Returns a peer that builds `member`'s datagrams with key `id`. It never sends, so its address does not matter.
+pub fn forger(fabric: &Fabric, member: usize, id: u32) -> MockPeer {
     let port = PORT + 1 + member as u16;
-    Actor::at(crate::common::actor::socket(fabric.host(N), port), member).with_keys(&keys(id))
+    MockPeer::with_socket(crate::common::mock_peer::socket(fabric.host(N), port), member).with_keys(&keys(id))
 }

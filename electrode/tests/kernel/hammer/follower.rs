@@ -1,7 +1,7 @@
-//! A follower: both CPUs send the ops that come next, copies of them and gaps, with different bytes; user space drains,
-//! takes over, freezes and follows the next view. C8, C6, U1, U2.
+//! Both CPUs send a follower new ops, duplicates and gaps with differing payloads. Meanwhile user space
+//! drains, appends, freezes and follows the next view (C6, C8, U1, U2).
 //!
-//! Each opening has a view of its own, so that an ack tells under which opening it was given.
+//! Each epoch has its own view, so an ack identifies its epoch.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,34 +13,34 @@ use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::{Endpoint, Event};
 
 use super::CPUS;
-use super::cpus::Counters;
+use super::counters::Counters;
 use super::sender::{self, Port};
-use crate::common::actor::{Actor, Prepare};
 use crate::common::group::open;
 use crate::common::hosts::{DEADLINE, pass_stubs, pin_to_cpu, wait_until};
+use crate::common::mock_peer::{MockPeer, Prepare};
 use crate::common::stress::{
-    Front, Next, assert_unique_payload, grow_receive_buffer, pauses, spin, unique_payload,
+    Next, Progress, assert_unique_payload, grow_receive_buffer, pauses, spin, unique_payload,
 };
 
 const LOG_SLOTS: u32 = 128;
 
-/// What the senders and the one who listens to acks share.
-struct Fire<'f> {
-    leader: Actor,
+/// The state shared by the senders and the thread that collects acks.
+struct Load<'f> {
+    leader: MockPeer,
     fabric: &'f electrode::fabric::Fabric,
     sent: AtomicU64,
-    front: Front,
+    progress: Progress,
     stop: AtomicBool,
 }
 
-impl Fire<'_> {
-    /// One CPU: mostly the next ops, sometimes one that is held already or one too far.
+impl Load<'_> {
+    /// Sends mostly the next op, and sometimes a duplicate or an op after a gap.
     fn send(&self, cpu: u64) {
         pin_to_cpu(cpu as usize);
         let port = Port::new(self.fabric, 1, &self.sent);
         let (mut packet, mut last) = (cpu, (0, 0));
         while !self.stop.load(Ordering::Relaxed) {
-            let Next { view, acked, op: next } = self.front.after(&mut last);
+            let Next { view, acked, op: next } = self.progress.advance(&mut last);
             let op = match packet % 31 {
                 7 => acked.max(1),
                 19 => next + 2,
@@ -54,12 +54,12 @@ impl Fire<'_> {
     }
 }
 
-/// What the follower was handed, checked as it comes (C6).
+/// Verifies the follower's log as it is drained (C6).
 #[derive(Default)]
 struct Drained(u64);
 
 impl Drained {
-    fn take(&mut self, event: &Event<'_>) {
+    fn record(&mut self, event: &Event<'_>) {
         if let Event::Logged { view, first, last, payload } = event {
             assert_eq!((first.0, last.0), (self.0 + 1, self.0 + 1), "the log has a hole or a repetition");
             assert_unique_payload(view.0, first.0, payload);
@@ -68,71 +68,71 @@ impl Drained {
     }
 }
 
-/// Freezes and follows again until the time is over; what each view's drain returned.
-fn own(fire: &Fire<'_>, follower: &mut Endpoint, time: Duration) -> BTreeMap<u64, u64> {
-    let (mut drained, mut held) = (Drained::default(), BTreeMap::new());
+/// Freezes and reopens the gate for `time`. Returns the tail at each view's freeze.
+fn cycle_gate(load: &Load<'_>, follower: &mut Endpoint, time: Duration) -> BTreeMap<u64, u64> {
+    let (mut drained, mut tails) = (Drained::default(), BTreeMap::new());
     let started = Instant::now();
     for (view, pause) in (0..).zip(pauses()) {
         if started.elapsed() > time {
             break;
         }
-        // Of this opening alone: how long they take together is the machine's affair.
-        let since = Instant::now();
+        // The deadline is per epoch, because the total time depends on the machine.
+        let opened = Instant::now();
         follower.gate().follow(View(view), ReplicaId(0), OpNumber(drained.0)).unwrap();
-        fire.front.set(view, drained.0);
+        load.progress.set(view, drained.0);
         let base = drained.0;
         // Mostly user space only drains; sometimes it appends and acknowledges as well (U8).
         let budget = if view % 4 == 0 { 64 } else { 0 };
         while drained.0 == base {
-            assert!(since.elapsed() < DEADLINE, "nothing logged in view {view}: {:?}", follower.stats());
-            follower.elec_poll_message(budget, &mut |event| drained.take(&event)).unwrap();
+            assert!(opened.elapsed() < DEADLINE, "nothing logged in view {view}: {:?}", follower.stats());
+            follower.elec_poll_message(budget, &mut |event| drained.record(&event)).unwrap();
         }
         spin(pause);
-        let last = follower.gate().freeze(&mut |event| drained.take(&event)).unwrap();
+        let last = follower.gate().freeze(&mut |event| drained.record(&event)).unwrap();
         assert_eq!(last.0, drained.0);
-        held.insert(view, last.0);
+        tails.insert(view, last.0);
     }
-    held
+    tails
 }
 
 pub fn hammer(hook: Hook, time: Duration) {
     let fabric = sender::fabric(2);
     let _stubs = pass_stubs(&fabric);
-    let leader = Actor::new(&fabric, 0);
-    // The last ack of an opening is the one that matters: none may be lost for want of room.
+    let leader = MockPeer::new(&fabric, 0);
+    // The last ack of each epoch matters most, so none may be dropped.
     grow_receive_buffer(&leader.socket);
     let mut follower = open(&fabric, 2, 1, &|c: &mut EndpointConfig| {
         (c.backend, c.hook, c.log_slots) = (Backend::Ebpf, hook, LOG_SLOTS);
         c.offloads = Offloads { fast_ack: true, ..Offloads::NONE };
     });
     let counters = Counters::of(fabric.host(1));
-    let fire = Fire {
+    let load = Load {
         leader,
         fabric: &fabric,
         sent: AtomicU64::new(0),
-        front: Front::default(),
+        progress: Progress::default(),
         stop: AtomicBool::new(false),
     };
-    let held = std::thread::scope(|scope| {
-        let _stop = crate::common::StopOnDrop(&fire.stop);
+    let tails = std::thread::scope(|scope| {
+        let _stop = crate::common::StopOnDrop(&load.stop);
         (0..CPUS as u64).for_each(|cpu| {
             drop(scope.spawn({
-                let fire = &fire;
-                move || fire.send(cpu)
+                let load = &load;
+                move || load.send(cpu)
             }))
         });
-        scope.spawn(|| fire.front.listen(&fire.leader, &fire.stop));
-        own(&fire, &mut follower, time)
+        scope.spawn(|| load.progress.collect_acks(&load.leader, &load.stop));
+        cycle_gate(&load, &mut follower, time)
     });
 
-    let acked = fire.front.acked();
+    let acked = load.progress.acked();
     for (view, op) in &acked {
-        assert!(*op <= held[view], "view {view}: op {op} was acked, the drain returned {}", held[view]);
+        assert!(*op <= tails[view], "view {view}: op {op} was acked, the drain returned {}", tails[view]);
     }
-    assert!(acked.len() > held.len() / 2, "acks in {} of {} openings only", acked.len(), held.len());
-    let sent = fire.sent.load(Ordering::SeqCst);
-    wait_until("every frame is judged", || counters.judged() >= sent);
-    assert_eq!(counters.judged(), sent, "counters do not add up: {:?}", counters.by_cpu());
+    assert!(acked.len() > tails.len() / 2, "acks in {} of {} epochs only", acked.len(), tails.len());
+    let sent = load.sent.load(Ordering::SeqCst);
+    wait_until("every frame is processed", || counters.processed() >= sent);
+    assert_eq!(counters.processed(), sent, "counters do not add up: {:?}", counters.by_cpu());
     counters.assert_parallel(CPUS, &[Verdict::TxAck]);
     for verdict in [Verdict::TxAckRepeated, Verdict::PassFrozen, Verdict::PassGap, Verdict::PassViewNew] {
         println!("{}: {}", verdict.name(), counters.count(&[verdict]));
@@ -141,5 +141,5 @@ pub fn hammer(hook: Hook, time: Duration) {
     for wrong in [Verdict::DropChecksum, Verdict::PassMalformed, Verdict::DropSource] {
         assert_eq!(counters.count(&[wrong]), 0, "{}", wrong.name());
     }
-    println!("{hook:?}: {sent} Prepares, {} openings, acks in {}", held.len(), acked.len());
+    println!("{hook:?}: {sent} Prepares, {} epochs, acks in {}", tails.len(), acked.len());
 }

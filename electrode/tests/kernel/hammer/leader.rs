@@ -1,6 +1,5 @@
-//! A leader: the acks of four members for many rounds at a time, each sent once, by one CPU or the other; user space
-//! recounts, reuses slots while the last acks of the rounds before are still on their way, and steps down and leads
-//! again in the middle. L1 to L4, L8.
+//! Both CPUs send a leader the acks of four members for many rounds, each ack once. Meanwhile user space
+//! recounts, reuses round slots while their last acks are in flight, and reopens the gate (L1 to L4, L8).
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex};
@@ -14,59 +13,58 @@ use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::{Endpoint, Event, Round};
 
 use super::CPUS;
-use super::cpus::Counters;
+use super::counters::Counters;
 use super::sender::{self, Port};
-use crate::common::actor::{Actor, Prepare, socket};
 use crate::common::group::{PORT, open};
 use crate::common::hosts::{DEADLINE, pass_stubs, pin_to_cpu};
+use crate::common::mock_peer::{MockPeer, Prepare, socket};
 
-/// Members, the leader among them.
+/// Includes the leader.
 const MEMBERS: usize = 5;
 const PEERS: u64 = MEMBERS as u64 - 1;
-/// Rounds that begin together; all slots that there are.
+/// Rounds per burst, which is the whole quorum window.
 const ROUNDS: u64 = 256;
-/// Votes that complete a round: one member's may still be on its way when its slot goes to another.
+/// One less than the number of peers, so that an ack can still be in flight when its slot is reused.
 const THRESHOLD: u32 = 3;
 
-/// Rounds whose acks the senders send: all members', each once.
+/// A window of rounds, which every peer acknowledges once.
 #[derive(Copy, Clone, Debug)]
-struct Wave {
+struct Burst {
     epoch: Epoch,
     first: u64,
 }
 
-struct Fire<'f> {
+struct Load<'f> {
     fabric: &'f Fabric,
-    actors: Vec<Actor>,
-    /// The waves so far, in the order in which their Prepares left.
-    waves: Mutex<Vec<Wave>>,
-    /// There is one more, or nothing more to do.
-    more: Condvar,
-    /// Where the CPUs meet, so that they send at the same time.
-    /// CPUs that were ready for a wave, all waves together.
+    peers: Vec<MockPeer>,
+    /// All bursts so far, in order.
+    bursts: Mutex<Vec<Burst>>,
+    /// Signals a new burst or the end of the test.
+    changed: Condvar,
+    /// A spin barrier that starts both CPUs together. It counts their arrivals over all bursts.
     ready: AtomicUsize,
-    /// How many waves each CPU has sent.
+    /// The number of bursts that each CPU has sent.
     done: [AtomicU64; CPUS],
-    /// Who waits for that.
-    owner: Thread,
+    /// The thread to unpark after each burst.
+    driver: Thread,
     sent: AtomicU64,
     stop: AtomicBool,
 }
 
-impl Fire<'_> {
-    /// The next wave; `None` at the end.
-    fn wave(&self, number: usize) -> Option<Wave> {
-        let nothing = |waves: &mut Vec<Wave>| waves.len() <= number && !self.stop.load(Ordering::SeqCst);
-        let waves = self.more.wait_while(self.waves.lock().unwrap(), nothing).unwrap();
-        waves.get(number).copied()
+impl Load<'_> {
+    /// Waits for a burst. Returns `None` at the end of the test.
+    fn burst(&self, number: usize) -> Option<Burst> {
+        let must_wait = |bursts: &mut Vec<Burst>| bursts.len() <= number && !self.stop.load(Ordering::SeqCst);
+        let bursts = self.changed.wait_while(self.bursts.lock().unwrap(), must_wait).unwrap();
+        bursts.get(number).copied()
     }
 
-    /// One CPU: every other ack of each wave, so that the acks of a round, and those of a member, meet on two CPUs.
+    /// Sends every other ack of each burst, so that the acks of each round and of each member race on two CPUs.
     fn send(&self, cpu: usize) {
         pin_to_cpu(cpu);
         let port = Port::new(self.fabric, 0, &self.sent);
         for number in 0.. {
-            let Some(Wave { epoch, first }) = self.wave(number) else { return };
+            let Some(Burst { epoch, first }) = self.burst(number) else { return };
             let mine = |op: u64, member: u64| (op + member + number as u64) % CPUS as u64 == cpu as u64;
             let acks = (first..first + ROUNDS)
                 .flat_map(|op| (1..=PEERS).map(move |member| (op, member)))
@@ -74,7 +72,7 @@ impl Fire<'_> {
             let frames: Vec<_> = acks
                 .map(|(op, member)| {
                     let prepare = Prepare { leader_epoch: epoch.0, ..Prepare::op(op) };
-                    let ack = self.actors[member as usize - 1].ack_datagram(&prepare, op);
+                    let ack = self.peers[member as usize - 1].ack_datagram(&prepare, op);
                     port.frame(member as usize, &ack)
                 })
                 .collect();
@@ -85,62 +83,61 @@ impl Fire<'_> {
                 }
             }
             self.done[cpu].store(number as u64 + 1, Ordering::SeqCst);
-            self.owner.unpark();
+            self.driver.unpark();
         }
     }
 
-    /// Waits for the other CPU, unless the test is over: it may have failed there.
-    fn start_together(&self, wave: usize) {
+    /// Waits for the other CPU, unless the test has ended or failed.
+    fn start_together(&self, burst: usize) {
         self.ready.fetch_add(1, Ordering::SeqCst);
-        while self.ready.load(Ordering::SeqCst) < (wave + 1) * CPUS && !self.stop.load(Ordering::SeqCst) {
+        while self.ready.load(Ordering::SeqCst) < (burst + 1) * CPUS && !self.stop.load(Ordering::SeqCst) {
             std::hint::spin_loop();
         }
     }
 
-    fn launch(&self, wave: Wave) {
-        self.waves.lock().unwrap().push(wave);
-        self.more.notify_all();
+    fn launch(&self, burst: Burst) {
+        self.bursts.lock().unwrap().push(burst);
+        self.changed.notify_all();
     }
 
-    /// Whether every ack of every wave has left.
     fn all_sent(&self) -> bool {
-        let waves = self.waves.lock().unwrap().len() as u64;
-        self.done.iter().all(|done| done.load(Ordering::SeqCst) == waves)
+        let bursts = self.bursts.lock().unwrap().len() as u64;
+        self.done.iter().all(|done| done.load(Ordering::SeqCst) == bursts)
     }
 }
 
-/// Sends the CPUs home whatever becomes of the test.
-struct End<'a, 'f>(&'a Fire<'f>);
+/// Stops the senders, even if the test panics.
+struct StopSenders<'a, 'f>(&'a Load<'f>);
 
-impl Drop for End<'_, '_> {
+impl Drop for StopSenders<'_, '_> {
     fn drop(&mut self) {
-        // Under the lock, or one that is about to wait would not hear of it.
-        let _waves = self.0.waves.lock();
+        // Holding the lock prevents a lost wake-up.
+        let _waves = self.0.bursts.lock();
         self.0.stop.store(true, Ordering::SeqCst);
-        self.0.more.notify_all();
+        self.0.changed.notify_all();
     }
 }
 
-/// User space, and what it knows must come.
-struct Owner<'f> {
-    fire: &'f Fire<'f>,
+/// Drives the leader and tracks its expected state.
+struct Driver<'f> {
+    load: &'f Load<'f>,
     leader: Endpoint,
     counters: Counters,
     epoch: Epoch,
-    /// Last op that was begun in this opening.
-    begun: u64,
-    /// Ops that were told complete in it.
+    /// The last op broadcast in this epoch.
+    last_op: u64,
+    /// The last op with a quorum event in this epoch.
     complete: u64,
 }
 
-impl Owner<'_> {
+impl Driver<'_> {
     fn lead(&mut self) {
         self.epoch = self.leader.gate().lead(View(0), OpNumber(0)).unwrap();
-        (self.begun, self.complete) = (0, 0);
+        (self.last_op, self.complete) = (0, 0);
     }
 
-    fn begin(&mut self) -> Wave {
-        let first = self.begun + 1;
+    fn broadcast(&mut self) -> Burst {
+        let first = self.last_op + 1;
         for op in first..first + ROUNDS {
             let peers = ReplicaSet::all(MEMBERS).without(ReplicaId(0));
             let round = Round {
@@ -155,8 +152,8 @@ impl Owner<'_> {
             };
             self.leader.elec_broadcast(&round, b"").unwrap();
         }
-        self.begun += ROUNDS;
-        Wave { epoch: self.epoch, first }
+        self.last_op += ROUNDS;
+        Burst { epoch: self.epoch, first }
     }
 
     /// Rounds complete once, in order (L4).
@@ -169,18 +166,18 @@ impl Owner<'_> {
             }
         };
         self.leader.elec_poll_message(1024, event).unwrap();
-        assert!(self.complete <= self.begun);
+        assert!(self.complete <= self.last_op);
     }
 
     fn until(&mut self, what: &str, done: impl Fn(&Self) -> bool) {
-        let since = Instant::now();
+        let started = Instant::now();
         while !done(self) {
             assert!(
-                since.elapsed() < DEADLINE,
+                started.elapsed() < DEADLINE,
                 "{what}: epoch {:?}, {} of {} complete: {:?}",
                 self.epoch,
                 self.complete,
-                self.begun,
+                self.last_op,
                 self.leader.stats()
             );
             self.poll();
@@ -188,132 +185,131 @@ impl Owner<'_> {
         }
     }
 
-    /// Until every ack that was sent has been judged.
+    /// Waits until the program has processed every ack.
     fn settle(&mut self) {
-        let since = Instant::now();
-        while !self.fire.all_sent() {
-            assert!(since.elapsed() < DEADLINE, "acks do not leave: {:?}", self.leader.stats());
+        let started = Instant::now();
+        while !self.load.all_sent() {
+            assert!(started.elapsed() < DEADLINE, "acks do not leave: {:?}", self.leader.stats());
             std::thread::park_timeout(Duration::from_millis(10));
         }
-        self.until("acks are judged", |owner| {
-            owner.counters.judged() == owner.fire.sent.load(Ordering::SeqCst)
+        self.until("acks are processed", |driver| {
+            driver.counters.processed() == driver.load.sent.load(Ordering::SeqCst)
         });
     }
 
-    /// Each ack was sent once and met an open gate: every vote is there, and every member's last op.
-    fn assert_no_vote_lost(&mut self) {
-        self.until("every round completes", |owner| owner.complete == owner.begun);
+    /// The gate was open for every ack, so all rounds and match indexes must be complete.
+    fn assert_no_ack_lost(&mut self) {
+        self.until("every round completes", |driver| driver.complete == driver.last_op);
         for member in 1..=PEERS {
             let acked = self.leader.acked(ReplicaId(member as u8)).0;
-            assert_eq!(acked, self.begun, "member {member}: an ack was lost");
+            assert_eq!(acked, self.last_op, "member {member}: an ack was lost");
         }
     }
 
-    /// A wave of its own: three votes and one too many for each round, to the last one.
-    fn wave_alone(&mut self) {
+    /// Runs one burst in isolation, and checks the exact verdict counts.
+    fn isolated_burst(&mut self) {
         use Verdict::{DropQuorumQuiet, DropVote, DropVoteRepeated, PassContended, PassQuorum};
         self.settle();
         let classes: [&[Verdict]; 3] = [&[DropVote], &[DropQuorumQuiet, PassQuorum], &[DropVoteRepeated]];
-        let count = |owner: &Self| classes.map(|class| owner.counters.count(class));
+        let count = |driver: &Self| classes.map(|class| driver.counters.count(class));
         let contended = self.counters.count(&[PassContended]);
         let before = count(self);
-        let wave = self.begin();
-        self.fire.launch(wave);
-        // Only the recount could reuse a slot, and nothing begins before all acks are judged.
+        let burst = self.broadcast();
+        self.load.launch(burst);
+        // No slot is reused until all acks are processed.
         self.settle();
-        self.assert_no_vote_lost();
+        self.assert_no_ack_lost();
         let after = count(self);
         let counted = [0, 1, 2].map(|i| after[i] - before[i]);
-        // What lost too many swaps went to user space, which counted it.
+        // An ack whose CAS failed too often is counted by user space instead.
         if self.counters.count(&[PassContended]) == contended {
-            let votes = u64::from(THRESHOLD);
-            let expected = [(votes - 1) * ROUNDS, ROUNDS, (PEERS - votes) * ROUNDS];
-            assert_eq!(counted, expected, "votes below, at and above the threshold of {ROUNDS} rounds");
+            let threshold = u64::from(THRESHOLD);
+            let expected = [(threshold - 1) * ROUNDS, ROUNDS, (PEERS - threshold) * ROUNDS];
+            assert_eq!(counted, expected, "acks below, at and above the threshold of {ROUNDS} rounds");
         }
     }
 
-    /// Waves in a row: slots go on while each round's last ack is on its way.
-    fn waves_in_a_row(&mut self, waves: u64) {
-        for _ in 0..waves {
-            let wave = self.begin();
-            self.fire.launch(wave);
-            self.until("every round completes", |owner| owner.complete == owner.begun);
+    /// Overlaps bursts, so that slots are reused while acks are in flight.
+    fn overlapping_bursts(&mut self, bursts: u64) {
+        for _ in 0..bursts {
+            let burst = self.broadcast();
+            self.load.launch(burst);
+            self.until("every round completes", |driver| driver.complete == driver.last_op);
         }
         self.settle();
-        self.assert_no_vote_lost();
+        self.assert_no_ack_lost();
     }
 
-    /// Steps down in the middle of a wave and begins the same ops in a new opening: the acks of the old one are not
-    /// enough, however many there are, before those of the new one are sent.
+    /// Reopens the gate during a burst and broadcasts again. No ack of the old epoch may count.
     fn step_down(&mut self, acks: u64) {
-        let old = self.begin();
-        let sent = self.fire.sent.load(Ordering::SeqCst);
-        self.fire.launch(old);
-        self.until("acks leave", |owner| owner.fire.sent.load(Ordering::SeqCst) >= sent + acks);
+        let old = self.broadcast();
+        let sent = self.load.sent.load(Ordering::SeqCst);
+        self.load.launch(old);
+        self.until("acks leave", |driver| driver.load.sent.load(Ordering::SeqCst) >= sent + acks);
         self.leader.gate().freeze(&mut |_| {}).unwrap();
         self.lead();
-        let new = self.begin();
+        let new = self.broadcast();
         self.settle();
-        assert_eq!(self.complete, 0, "acks of an earlier opening completed a round");
+        assert_eq!(self.complete, 0, "acks of an earlier epoch completed a round");
         for member in 1..=PEERS {
             let acked = self.leader.acked(ReplicaId(member as u8));
-            assert_eq!(acked, OpNumber(0), "member {member}: an ack of an earlier opening counted");
+            assert_eq!(acked, OpNumber(0), "member {member}: an ack of an earlier epoch counted");
         }
-        self.fire.launch(new);
+        self.load.launch(new);
         self.settle();
-        self.assert_no_vote_lost();
+        self.assert_no_ack_lost();
     }
 }
 
 pub fn hammer(hook: Hook, time: Duration) {
     let fabric = sender::fabric(MEMBERS);
     let _stubs = pass_stubs(&fabric);
-    let actors = (1..MEMBERS).map(|i| Actor::at(socket(fabric.host(i), PORT), i)).collect();
+    let peers = (1..MEMBERS).map(|i| MockPeer::with_socket(socket(fabric.host(i), PORT), i)).collect();
     let leader = open(&fabric, MEMBERS, 0, &|c: &mut EndpointConfig| {
         (c.backend, c.hook, c.quorum_window) = (Backend::Ebpf, hook, ROUNDS as u32);
         c.offloads = Offloads { quorum: true, ..Offloads::NONE };
     });
     let counters = Counters::of(fabric.host(0));
-    let fire = Fire {
+    let load = Load {
         fabric: &fabric,
-        actors,
-        waves: Mutex::default(),
-        more: Condvar::new(),
+        peers,
+        bursts: Mutex::default(),
+        changed: Condvar::new(),
         ready: AtomicUsize::new(0),
-        owner: std::thread::current(),
+        driver: std::thread::current(),
         done: Default::default(),
         sent: AtomicU64::new(0),
         stop: AtomicBool::new(false),
     };
-    let mut openings = 0;
+    let mut epochs = 0;
     std::thread::scope(|scope| {
-        let _stop = End(&fire);
+        let _stop = StopSenders(&load);
         for cpu in 0..CPUS {
-            let fire = &fire;
-            scope.spawn(move || fire.send(cpu));
+            let load = &load;
+            scope.spawn(move || load.send(cpu));
         }
-        let mut owner = Owner { fire: &fire, leader, counters, epoch: Epoch(0), begun: 0, complete: 0 };
-        owner.lead();
+        let mut driver = Driver { load: &load, leader, counters, epoch: Epoch(0), last_op: 0, complete: 0 };
+        driver.lead();
         let started = Instant::now();
-        for turn in 0u64.. {
+        for iteration in 0u64.. {
             if started.elapsed() > time {
                 break;
             }
             for _ in 0..4 {
-                owner.wave_alone();
+                driver.isolated_burst();
             }
-            owner.waves_in_a_row(2);
-            owner.step_down(turn * 37 % (ROUNDS * PEERS));
-            openings += 1;
+            driver.overlapping_bursts(2);
+            driver.step_down(iteration * 37 % (ROUNDS * PEERS));
+            epochs += 1;
         }
         use Verdict::{DropQuorumQuiet, DropVote, DropVoteRepeated, DropVoteStale, PassFrozen, PassQuorum};
         let counted = [DropVote, DropQuorumQuiet, PassQuorum, DropVoteRepeated];
-        owner.counters.assert_parallel(CPUS, &counted);
-        let count = |verdict| owner.counters.count(&[verdict]);
+        driver.counters.assert_parallel(CPUS, &counted);
+        let count = |verdict| driver.counters.count(&[verdict]);
         assert!(count(DropVoteStale) > 0, "no ack met the slot of another round");
         println!(
-            "{hook:?}: {} acks, {openings} openings, {} stale, {} frozen",
-            fire.sent.load(Ordering::SeqCst),
+            "{hook:?}: {} acks, {epochs} epochs, {} stale, {} frozen",
+            load.sent.load(Ordering::SeqCst),
             count(DropVoteStale),
             count(PassFrozen)
         );

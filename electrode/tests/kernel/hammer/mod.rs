@@ -1,10 +1,9 @@
-//! Two RX queues and two CPUs hammer one endpoint while its user space freezes, drains and reopens all the time: no ack
-//! outside what a drain returned, no lost vote.
+//! Stress tests with two RX queues on two CPUs, while user space keeps freezing, draining and reopening the
+//! gate. A follower must drain every op that it acknowledged, and a leader must count every ack.
 //!
-//! Four seconds in all, a minute in the full tier, or as many seconds as `ELECTRODE_HAMMER_SECONDS` says. Time bounds how much is tried; no verdict
-//! depends on it.
+//! Together they run for four seconds, a minute in the full tier, or `ELECTRODE_HAMMER_SECONDS`. No assertion depends on timing.
 
-mod cpus;
+mod counters;
 mod follower;
 mod leader;
 mod sender;
@@ -16,22 +15,21 @@ use crate::common::{privileged, skip};
 use electrode::config::Hook;
 use electrode_testkit::by_tier;
 
-/// The whole test.
 fn default_seconds() -> u64 {
     by_tier(4, 60)
 }
 
 /// Follower and leader, at both hooks.
-const SETTINGS: u32 = 4;
+const TESTS: u32 = 4;
 
 /// The CPUs that send, and on which the programs run.
 const CPUS: usize = 2;
 
-/// One setting at a time: each needs both CPUs.
-static TURN: Mutex<()> = Mutex::new(());
+/// The tests run one at a time, because each needs both CPUs.
+static CPU_LOCK: Mutex<()> = Mutex::new(());
 
-/// Whether the test can run, and its turn.
-fn turn(test_name: &str) -> Option<MutexGuard<'static, ()>> {
+/// Returns `None` if the test must be skipped.
+fn lock_cpus(test_name: &str) -> Option<MutexGuard<'static, ()>> {
     if !privileged(test_name) {
         return None;
     }
@@ -39,37 +37,36 @@ fn turn(test_name: &str) -> Option<MutexGuard<'static, ()>> {
         skip(test_name, "needs two CPUs");
         return None;
     }
-    Some(TURN.lock().unwrap_or_else(PoisonError::into_inner))
+    Some(CPU_LOCK.lock().unwrap_or_else(PoisonError::into_inner))
 }
 
-/// For how long each setting goes on.
-fn share() -> Duration {
+fn time_per_test() -> Duration {
     let seconds = std::env::var("ELECTRODE_HAMMER_SECONDS");
     let seconds =
         seconds.map_or(default_seconds(), |text| text.parse().expect("ELECTRODE_HAMMER_SECONDS is a number"));
-    Duration::from_secs(seconds) / SETTINGS
+    Duration::from_secs(seconds) / TESTS
 }
 
 #[test]
-fn a_follower_at_tc() {
-    let Some(_turn) = turn("a_follower_at_tc") else { return };
-    follower::hammer(Hook::Tc, share());
+fn follower_at_tc() {
+    let Some(_cpus) = lock_cpus("a_follower_at_tc") else { return };
+    follower::hammer(Hook::Tc, time_per_test());
 }
 
 #[test]
-fn a_follower_at_xdp() {
-    let Some(_turn) = turn("a_follower_at_xdp") else { return };
-    follower::hammer(Hook::Xdp, share());
+fn follower_at_xdp() {
+    let Some(_cpus) = lock_cpus("a_follower_at_xdp") else { return };
+    follower::hammer(Hook::Xdp, time_per_test());
 }
 
 #[test]
-fn a_leader_at_tc() {
-    let Some(_turn) = turn("a_leader_at_tc") else { return };
-    leader::hammer(Hook::Tc, share());
+fn leader_at_tc() {
+    let Some(_cpus) = lock_cpus("a_leader_at_tc") else { return };
+    leader::hammer(Hook::Tc, time_per_test());
 }
 
 #[test]
-fn a_leader_at_xdp() {
-    let Some(_turn) = turn("a_leader_at_xdp") else { return };
-    leader::hammer(Hook::Xdp, share());
+fn leader_at_xdp() {
+    let Some(_cpus) = lock_cpus("a_leader_at_xdp") else { return };
+    leader::hammer(Hook::Xdp, time_per_test());
 }

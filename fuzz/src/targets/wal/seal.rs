@@ -1,5 +1,6 @@
-//! Checksums and lengths of a data directory made right, over bytes that may be anything. A second
-//! implementation of the layouts in `paxos-demo/src/storage`, so that nothing of it need be public.
+//! Recomputes the checksums and lengths in a mutated data directory.
+//!
+//! This duplicates the layouts in `replica/src/storage`, so that they can stay private.
 
 use super::{Directory, STATE_FILE};
 
@@ -16,7 +17,7 @@ const INSTALL_REFERENCE_AT: usize = 16;
 // Snapshot: header, then a body.
 const SNAPSHOT_HEADER_BYTES: usize = 52;
 
-/// Makes all files right that have the shape of one.
+/// Seals every file that is well-formed enough to have a checksum.
 pub(super) fn directory(directory: &mut Directory) {
     let mut references = Vec::new();
     for (name, bytes) in directory.iter_mut() {
@@ -33,7 +34,7 @@ pub(super) fn directory(directory: &mut Directory) {
     }
 }
 
-/// The reference to a snapshot that a record has to hold.
+/// A snapshot reference as stored in a record.
 type Reference = [u8; REFERENCE_BYTES];
 
 fn snapshot(file: &mut [u8]) -> Option<Reference> {
@@ -62,9 +63,9 @@ fn segment(file: &mut [u8], references: &[Reference]) {
             _ => None,
         };
         if let Some(reference) = reference.filter(|reference| reference.len() == REFERENCE_BYTES)
-            && let Some(of) = references.iter().find(|of| of[..8] == reference[..8])
+            && let Some(actual) = references.iter().find(|actual| actual[..8] == reference[..8])
         {
-            reference.copy_from_slice(of);
+            reference.copy_from_slice(actual);
         }
         record[12..16].copy_from_slice(&crc32c::crc32c_append(salt, body).to_le_bytes());
         let (summed, sum) = record.split_at_mut(RECORD_HEADER_BYTES - 4);
@@ -73,11 +74,11 @@ fn segment(file: &mut [u8], references: &[Reference]) {
     }
 }
 
-/// The checksum is over the state without white space.
+/// Seals the state file, whose checksum excludes whitespace.
 fn state(file: &mut Vec<u8>) {
     let Ok(text) = std::str::from_utf8(file) else { return };
-    let (Some(begin), Some(end)) = (text.find("\"state\":"), text.rfind("\"crc32c\":")) else { return };
-    let Some(state) = text.get(begin + 8..end) else { return };
+    let (Some(start), Some(end)) = (text.find("\"state\":"), text.rfind("\"crc32c\":")) else { return };
+    let Some(state) = text.get(start + 8..end) else { return };
     let compact: String = state.trim_end().trim_end_matches(',').split_whitespace().collect();
     let sum = crc32c::crc32c(compact.as_bytes());
     let tail = text[end + 9..].trim_start().trim_start_matches(|c: char| c.is_ascii_digit());

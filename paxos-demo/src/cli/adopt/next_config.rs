@@ -1,4 +1,4 @@
-//! The cluster.toml of the group that `adopt` founds.
+//! Generates the cluster.toml of the group that `adopt` creates.
 //!
 //! The old file lists the initial voters, even if all were replaced since. The survivor's state has the actual membership.
 
@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use electrode::types::ReplicaId;
 use electrode_replica::Group;
-use electrode_replica::core::Electorate;
+use electrode_replica::core::Voters;
 use electrode_replica::node::config::ClusterConfig;
-use electrode_replica::wire::place::Places;
+use electrode_replica::wire::address::MemberAddresses;
 use tempfile::NamedTempFile;
 use toml_edit::{ArrayOfTables, DocumentMut, Table, value};
 
@@ -17,46 +17,47 @@ use toml_edit::{ArrayOfTables, DocumentMut, Table, value};
 pub(super) struct Member {
     old_index: usize,
     address: String,
-    votes: bool,
+    is_voter: bool,
 }
 
-/// The new members, voters first. After a change of voters, a learner cannot be told from a removed member, so only `survivor` stays one.
+/// Returns the new members, voters first. After a change of voters, learners and removed members are
+/// indistinguishable, so only `survivor` remains a learner.
 pub(super) fn members(
     old: &ClusterConfig,
-    applied_voters: Option<Electorate>,
-    places: &Places,
+    applied_voters: Option<Voters>,
+    addresses: &MemberAddresses,
     survivor: Option<usize>,
 ) -> io::Result<Vec<Member>> {
-    let voters = applied_voters.unwrap_or(Electorate::founders(old.voters())).voters();
+    let voters = applied_voters.unwrap_or(Voters::initial(old.voters())).voters();
     let learners = (0..old.replicas.len() as u8)
         .map(ReplicaId)
         .filter(|id| !voters.contains(*id) && (applied_voters.is_none() || survivor == Some(id.index())));
     let member = |id: ReplicaId| {
-        let address = address(old, places, id).ok_or_else(|| {
+        let address = address(old, addresses, id).ok_or_else(|| {
             io::Error::other(format!("replica {id} is a voter, but the old configuration does not list it"))
         })?;
-        Ok(Member { old_index: id.index(), address, votes: voters.contains(id) })
+        Ok(Member { old_index: id.index(), address, is_voter: voters.contains(id) })
     };
     voters.iter().chain(learners).map(member).collect()
 }
 
 /// Keeps the file's address or host name, unless the log has moved the member away from it.
-fn address(old: &ClusterConfig, places: &Places, id: ReplicaId) -> Option<String> {
+fn address(old: &ClusterConfig, addresses: &MemberAddresses, id: ReplicaId) -> Option<String> {
     let listed = old.replicas.get(id.index()).copied();
-    let moved = places.get(id).filter(|place| {
+    let moved = addresses.get(id).filter(|record| {
         listed.is_none_or(|listed| {
-            listed != place.address && !listed.ip().is_unspecified() && place.overrules(listed)
+            listed != record.address && !listed.ip().is_unspecified() && record.overrules(listed)
         })
     });
     match moved {
-        Some(place) => Some(place.address.to_string()),
+        Some(record) => Some(record.address.to_string()),
         None => {
             old.host_names.addresses.get(&id.index()).cloned().or(listed.map(|listed| listed.to_string()))
         }
     }
 }
 
-/// The new file, which appears complete or not at all.
+/// The new file, which is created atomically.
 pub(super) struct NextConfig<'a> {
     path: &'a Path,
     file: NamedTempFile,
@@ -90,8 +91,8 @@ impl<'a> NextConfig<'a> {
         self.file.write_all(document.to_string().as_bytes())?;
         self.file.as_file().sync_all()?;
         self.file.persist_noclobber(self.path)?;
-        for (index, Member { old_index, address, votes }) in members.iter().enumerate() {
-            let role = if *votes { "voter" } else { "learner" };
+        for (index, Member { old_index, address, is_voter }) in members.iter().enumerate() {
+            let role = if *is_voter { "voter" } else { "learner" };
             eprintln!(
                 "{}: --id {index} is a {role} at {address} (replica {old_index} of the old group)",
                 self.path.display()
@@ -108,7 +109,7 @@ fn table(index: i64, member: &Member, old: &Group) -> Table {
     if let Some(address) = old.listen_address(member.old_index as u8) {
         table["listen_address"] = value(address.to_string());
     }
-    if !member.votes {
+    if !member.is_voter {
         table["votes"] = value(false);
     }
     table
@@ -129,21 +130,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stale_file_is_completed_from_the_log() {
+    fn stale_config_is_completed_from_log() {
         let host = |host| SocketAddr::from(([127, 0, 0, host], 7100));
         let [old_dir, new_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let [old_path, new_path] = [&old_dir, &new_dir].map(|dir| dir.path().join("cluster.toml"));
-        let founders = ClusterConfig::new(7, [1, 2, 3, 4].map(host).into());
-        ClusterConfig { key_file: Some("group.key".into()), ..founders }.save(&old_path).unwrap();
+        let initial = ClusterConfig::new(7, [1, 2, 3, 4].map(host).into());
+        ClusterConfig { key_file: Some("group.key".into()), ..initial }.save(&old_path).unwrap();
         let old = ClusterConfig::load(&old_path).unwrap();
 
-        let applied_voters = Some(Electorate::new(OpNumber(9), ReplicaSet::from_mask(0b11100)));
-        let mut places = Places::default();
-        assert!(members(&old, applied_voters, &places, None).is_err(), "replica 4 has no address");
-        let moved = places.next(ReplicaId(3), OpNumber(1), Some(host(4)), host(40));
-        let added = places.next(ReplicaId(4), OpNumber(2), None, host(5));
-        places.learn([&moved, &added]);
-        let members = members(&old, applied_voters, &places, Some(1)).unwrap();
+        let applied_voters = Some(Voters::new(OpNumber(9), ReplicaSet::from_mask(0b11100)));
+        let mut addresses = MemberAddresses::default();
+        assert!(members(&old, applied_voters, &addresses, None).is_err(), "replica 4 has no address");
+        let moved = addresses.next(ReplicaId(3), OpNumber(1), Some(host(4)), host(40));
+        let added = addresses.next(ReplicaId(4), OpNumber(2), None, host(5));
+        addresses.merge([&moved, &added]);
+        let members = members(&old, applied_voters, &addresses, Some(1)).unwrap();
         NextConfig::create(&new_path).unwrap().write(&old_path, &old, &members).unwrap();
 
         let expected =
@@ -152,15 +153,15 @@ mod tests {
     }
 
     #[test]
-    fn a_listen_address_follows_its_member_to_the_new_index() {
+    fn listen_address_follows_member_to_new_index() {
         let dir = tempfile::tempdir().unwrap();
         let [old_path, new_path] = ["old.toml", "new.toml"].map(|name| dir.path().join(name));
         let text = "group = 1\nreplicas = [{ index = 0, address = '192.0.2.1:7100' }, \
                     { index = 1, address = '192.0.2.2:7100', listen_address = '10.0.0.2:7200' }]";
         std::fs::write(&old_path, text).unwrap();
         let old = ClusterConfig::load(&old_path).unwrap();
-        let voters = Some(Electorate::new(OpNumber(9), ReplicaSet::from_mask(0b10)));
-        let members = members(&old, voters, &Places::default(), Some(0)).unwrap();
+        let voters = Some(Voters::new(OpNumber(9), ReplicaSet::from_mask(0b10)));
+        let members = members(&old, voters, &MemberAddresses::default(), Some(0)).unwrap();
         NextConfig::create(&new_path).unwrap().write(&old_path, &old, &members).unwrap();
 
         let new = Group::load(&new_path).unwrap();

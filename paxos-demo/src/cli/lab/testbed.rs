@@ -15,32 +15,32 @@ use crate::cli::{Command, EXIT_DONE};
 use crate::lab::{bench, cluster::supervise, rejoin};
 use crate::store::VALUE_BYTES_MAX;
 
-const LINKS: &str = "Emulated links between replicas (need root; clients bypass them)";
+const LINKS_HEADING: &str = "Emulated links between replicas (need root; clients bypass them)";
 
 /// The links between the replicas of a local group.
 #[derive(Copy, Clone, Debug, Default, Args, Serialize)]
 #[non_exhaustive]
 pub struct LinkArgs {
     /// Round-trip time, in milliseconds. At most 250, because it must stay below the default leader timeout.
-    #[arg(long, help_heading = LINKS, value_name = "MS", default_value_t, allow_negative_numbers = true,
-          value_parser = |text: &str| within(text, 0.0..=250.0))]
+    #[arg(long, help_heading = LINKS_HEADING, value_name = "MS", default_value_t, allow_negative_numbers = true,
+          value_parser = |text: &str| number_in_range(text, 0.0..=250.0))]
     rtt_ms: f64,
     /// Packet loss in each direction.
-    #[arg(long, help_heading = LINKS, value_name = "PERCENT", default_value_t, allow_negative_numbers = true,
-          value_parser = |text: &str| within(text, 0.0..=50.0))]
+    #[arg(long, help_heading = LINKS_HEADING, value_name = "PERCENT", default_value_t, allow_negative_numbers = true,
+          value_parser = |text: &str| number_in_range(text, 0.0..=50.0))]
     loss_percent: f64,
     /// Rate at which each replica can send to all others together, in Mbit/s [default: unlimited].
-    #[arg(long, help_heading = LINKS, value_name = "MBIT", allow_negative_numbers = true,
-          value_parser = |text: &str| within(text, 0.1..=100_000.0))]
+    #[arg(long, help_heading = LINKS_HEADING, value_name = "MBIT", allow_negative_numbers = true,
+          value_parser = |text: &str| number_in_range(text, 0.1..=100_000.0))]
     link_mbit: Option<f64>,
     /// Size of the tail-drop queue in front of that limit, in kB [default: 1000].
-    #[arg(long, help_heading = LINKS, value_name = "KB", requires = "link_mbit", allow_negative_numbers = true,
-          value_parser = |text: &str| within(text, 2.0..=100_000.0))]
+    #[arg(long, help_heading = LINKS_HEADING, value_name = "KB", requires = "link_mbit", allow_negative_numbers = true,
+          value_parser = |text: &str| number_in_range(text, 2.0..=100_000.0))]
     queue_kb: Option<f64>,
 }
 
 impl LinkArgs {
-    /// Whether the links differ from those of a plain bridge.
+    /// Returns whether the links differ from those of a plain bridge.
     pub fn is_emulated(&self) -> bool {
         self.profile() != LinkProfile::default()
     }
@@ -111,32 +111,36 @@ pub(in crate::cli) fn augment(command: clap::Command) -> clap::Command {
 /// Runs any subcommand, with the options that [`augment`] added, and returns the exit code.
 pub(in crate::cli) fn run(command: Command, matches: &ArgMatches) -> u8 {
     match command {
-        Command::Bench(args) => with(matches, |testbed, stop| Ok(bench::run_on(&args, testbed, stop)?)),
-        Command::Rejoin(args) => with(matches, |options, stop| Ok(rejoin::run_with(&args, options, stop)?)),
-        Command::Cluster(args) if !args.rolling_restart => {
-            with(matches, |testbed, stop| Ok(supervise::run_on(args, testbed, stop).map(|()| EXIT_DONE)?))
+        Command::Bench(args) => {
+            run_with_options(matches, |testbed, stop| Ok(bench::run_on(&args, testbed, stop)?))
         }
+        Command::Rejoin(args) => {
+            run_with_options(matches, |options, stop| Ok(rejoin::run_with(&args, options, stop)?))
+        }
+        Command::Cluster(args) if !args.rolling_restart => run_with_options(matches, |testbed, stop| {
+            Ok(supervise::run_on(args, testbed, stop).map(|()| EXIT_DONE)?)
+        }),
         other => commands::run_and_say(other),
     }
 }
 
-fn with<O: FromArgMatches>(
+fn run_with_options<O: FromArgMatches>(
     matches: &ArgMatches,
     run: impl FnOnce(&O, &Stop) -> Result<u8, CommandError>,
 ) -> u8 {
     let (_, matches) = matches.subcommand().expect("a subcommand was parsed");
     let options = O::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
-    let stop = Stop::on_signals().map_err(commands::system("handle signals"));
+    let stop = Stop::on_signals().map_err(commands::system_error("handle signals"));
     commands::exit_code(stop.and_then(|stop| run(&options, &stop)), None)
 }
 
-fn within(text: &str, range: RangeInclusive<f64>) -> Result<f64, String> {
+fn number_in_range(text: &str, range: RangeInclusive<f64>) -> Result<f64, String> {
     let number = text.parse().ok().filter(|number| range.contains(number));
     number.ok_or_else(|| format!("use a number from {} to {}", range.start(), range.end()))
 }
 
 fn executable(text: &str) -> Result<PathBuf, String> {
     let path = std::path::absolute(text).map_err(|error| error.to_string())?;
-    let runs = path.is_file() && rustix::fs::access(&path, rustix::fs::Access::EXEC_OK).is_ok();
-    if runs { Ok(path) } else { Err("not an executable file".into()) }
+    let is_executable = path.is_file() && rustix::fs::access(&path, rustix::fs::Access::EXEC_OK).is_ok();
+    if is_executable { Ok(path) } else { Err("not an executable file".into()) }
 }

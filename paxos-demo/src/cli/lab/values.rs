@@ -1,8 +1,7 @@
-//! Values on the command line, each with what is wrong with it.
+//! Parsers and range checks for option values.
 
 use electrode_replica::node::config::{MTU_DEFAULT, MTU_MAX, PAYLOAD_BYTES_MAX_DEFAULT, slot_bytes};
 
-/// Fewest slots of a log.
 const LOG_SLOTS_MIN: u32 = 16;
 
 fn number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
@@ -16,7 +15,7 @@ pub(super) fn replica_count(text: &str) -> Result<usize, String> {
     }
 }
 
-pub(super) fn surviving_count(text: &str) -> Result<usize, String> {
+pub(super) fn fault_tolerant_replica_count(text: &str) -> Result<usize, String> {
     match replica_count(text)? {
         count @ 3.. => Ok(count),
         count => Err(format!("{count} replicas: at least 3 are needed to tolerate a failure")),
@@ -53,7 +52,7 @@ pub(super) fn mtu(text: &str) -> Result<u32, String> {
     }
 }
 
-/// The most of which each holds a whole datagram.
+/// The largest slot count at which each slot still holds a full datagram.
 const LOG_SLOTS_MAX: u32 = 65_536;
 
 pub(super) fn log_slots(text: &str) -> Result<u32, String> {
@@ -72,15 +71,14 @@ mod tests {
     use clap::CommandFactory;
     use electrode_replica::node::config::{ClusterConfig, PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT};
 
-    /// What the command line takes is what a group takes, at any size of a slot.
     #[test]
-    fn the_limits_of_a_log_are_those_of_the_configuration() {
+    fn log_slot_limits_match_config() {
         let accepts = |slots: u32| {
             let mut config = ClusterConfig::new(1, vec![([10, 0, 0, 1], 7000).into()]);
             config.log_slots = slots;
             config.quorum_window = config.quorum_window.min(slots);
-            let least = ClusterConfig { payload_bytes_max: PAYLOAD_BYTES_MIN, ..config.clone() };
-            [config, least].map(|config| ClusterConfig::parse(&config.to_toml()).is_ok())
+            let smallest_slots = ClusterConfig { payload_bytes_max: PAYLOAD_BYTES_MIN, ..config.clone() };
+            [config, smallest_slots].map(|config| ClusterConfig::parse(&config.to_toml()).is_ok())
         };
         for slots in [8, 16, 1024, 16_384, 65_536, 131_072] {
             assert_eq!(accepts(slots), [log_slots(&slots.to_string()).is_ok(); 2], "{slots}");
@@ -90,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn the_help_says_the_limits_of_a_log_and_what_shrinks_with_it() {
+    fn help_states_log_slot_limits() {
         let mut cli = crate::cli::Cli::command();
         let bench = cli.find_subcommand_mut("bench").unwrap();
         let option = bench.get_arguments().find(|option| option.get_id() == "log_slots").unwrap();

@@ -1,4 +1,4 @@
-//! Addresses are written into a cluster.toml, and all else stays as its author has it.
+//! Updates member addresses in cluster.toml, preserving comments and formatting.
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -8,7 +8,7 @@ use std::path::Path;
 use electrode_replica::node::config::ClusterConfig;
 use toml_edit::{DocumentMut, Table, Value, value};
 
-/// The file that `config` was read from gets these addresses, whole or not at all.
+/// Atomically writes `addresses` into the file from which `config` was loaded.
 pub(super) fn save(path: &Path, config: &ClusterConfig, addresses: &[SocketAddr]) -> io::Result<()> {
     let path = path.canonicalize()?;
     let text = with_addresses(&std::fs::read_to_string(&path)?, config, addresses)?;
@@ -30,21 +30,21 @@ fn with_addresses(text: &str, config: &ClusterConfig, addresses: &[SocketAddr]) 
     let replicas = file.remove("replicas").and_then(|list| list.into_array_of_tables().ok());
     let mut replicas = replicas.ok_or_else(changed)?;
     for (index, address) in addresses.iter().enumerate() {
-        let written = Value::from(address.to_string());
+        let new_value = Value::from(address.to_string());
         if index >= config.replicas.len() {
             replicas.push(Table::from_iter([
                 ("index", (index as i64).into()),
-                ("address", written),
+                ("address", new_value),
                 ("votes", false.into()),
             ]));
         } else if config.replicas[index] != *address && !config.replicas[index].ip().is_unspecified() {
-            let is_its = |entry: &&mut Table| {
+            let has_index = |entry: &&mut Table| {
                 entry.get("index").and_then(|item| item.as_integer()) == Some(index as i64)
             };
-            let entry = replicas.iter_mut().find(is_its).ok_or_else(changed)?;
-            let place = entry["address"].as_value_mut().ok_or_else(changed)?;
-            let comment = std::mem::replace(place, written).decor().clone();
-            *place.decor_mut() = comment;
+            let entry = replicas.iter_mut().find(has_index).ok_or_else(changed)?;
+            let old_value = entry["address"].as_value_mut().ok_or_else(changed)?;
+            let comment = std::mem::replace(old_value, new_value).decor().clone();
+            *old_value.decor_mut() = comment;
             if index < config.voters() {
                 entry.entry("first_address").or_insert(value(config.identity(index)));
             }
@@ -69,19 +69,21 @@ mod tests {
     }
 
     #[test]
-    fn all_else_stays_as_it_is() {
-        let front = "# Ours.\ngroup = 7\n\n# Upstairs.\n[[replicas]]\nindex = 0\naddress = ";
-        let end = "\n[timeouts]\nbusy_poll_us = 0\n";
-        let newcomer = "\n[[replicas]]\nindex = 1\naddress = \"10.0.0.2:7100\"\nvotes = false\n";
+    fn comments_and_formatting_are_preserved() {
+        let prefix = "# Ours.\ngroup = 7\n\n# Upstairs.\n[[replicas]]\nindex = 0\naddress = ";
+        let suffix = "\n[timeouts]\nbusy_poll_us = 0\n";
+        let new_member = "\n[[replicas]]\nindex = 1\naddress = \"10.0.0.2:7100\"\nvotes = false\n";
         assert_eq!(
-            moved(&format!("{front}'10.0.0.1:7100' # rack 4\n{end}")),
-            format!("{front}\"10.0.0.9:7100\" # rack 4\nfirst_address = \"10.0.0.1:7100\"\n{newcomer}{end}")
+            moved(&format!("{prefix}'10.0.0.1:7100' # rack 4\n{suffix}")),
+            format!(
+                "{prefix}\"10.0.0.9:7100\" # rack 4\nfirst_address = \"10.0.0.1:7100\"\n{new_member}{suffix}"
+            )
         );
         moved("\u{feff}replicas = [{ index = 0, address = '10.0.0.1:7100' }]\r\ngroup = 7");
     }
 
     #[test]
-    fn the_owner_can_save_a_file_of_another_group() {
+    fn owner_can_save_file_of_another_unix_group() {
         const NOBODY: u32 = 65534;
         let (dir, text) = (
             tempfile::tempdir().unwrap(),
@@ -105,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_not_known_here_stays() {
+    fn unresolved_host_name_is_preserved() {
         let text = "group = 7\n\n[[replicas]]\nindex = 0\naddress = 'db0:7100'\n";
         let config = ClusterConfig::parse(text).unwrap();
         assert_eq!(with_addresses(text, &config, &[([10, 0, 0, 9], 7100).into()]).unwrap(), text);

@@ -1,4 +1,4 @@
-//! The speed of the disk under the replicas' temporary directories, as plain writers see it.
+//! Measures the raw speed of the disk that holds the replicas' temporary directories.
 
 use std::fmt;
 use std::io::{self, Write};
@@ -13,7 +13,7 @@ const BLOCK_BYTES: usize = 1 << 20;
 /// Limits a writer's file to 256 MiB, in case the directory is in memory.
 const APPENDS_MAX: usize = 256;
 
-/// What writers achieve that call `fdatasync` after each append.
+/// Throughput and latency of writers that call `fdatasync` after each append.
 #[derive(Copy, Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct RawDisk {
@@ -28,12 +28,12 @@ impl RawDisk {
     /// Measures throughput and latency, each for `seconds` but at most one second.
     pub fn measure(writers: usize, seconds: f64) -> Result<Self, BenchError> {
         let failed = BenchError::system("measure the disk of the temporary directory");
-        let length = Duration::from_secs_f64(seconds.clamp(0.0, 1.0));
+        let duration = Duration::from_secs_f64(seconds.clamp(0.0, 1.0));
         let mut block = vec![0; BLOCK_BYTES];
         fastrand::fill(&mut block);
-        let sync = median(&append(&block[..64], length).map_err(&failed)?).unwrap_or_default();
+        let sync = median(&append(&block[..64], duration).map_err(&failed)?).unwrap_or_default();
         let times = std::thread::scope(|scope| {
-            let threads: Vec<_> = (0..writers).map(|_| scope.spawn(|| append(&block, length))).collect();
+            let threads: Vec<_> = (0..writers).map(|_| scope.spawn(|| append(&block, duration))).collect();
             let times = threads.into_iter().map(|thread| thread.join().expect("a writer does not panic"));
             times.collect::<io::Result<Vec<_>>>()
         });
@@ -44,14 +44,14 @@ impl RawDisk {
 }
 
 /// Returns the seconds that each synced append took.
-fn append(block: &[u8], length: Duration) -> io::Result<Vec<f64>> {
+fn append(block: &[u8], duration: Duration) -> io::Result<Vec<f64>> {
     let mut file = tempfile::NamedTempFile::with_prefix("paxos-demo-")?;
     let (start, mut times) = (Instant::now(), Vec::new());
-    while times.is_empty() || (times.len() < APPENDS_MAX && start.elapsed() < length) {
-        let begin = Instant::now();
+    while times.is_empty() || (times.len() < APPENDS_MAX && start.elapsed() < duration) {
+        let append_start = Instant::now();
         file.write_all(block)?;
         file.as_file().sync_data()?;
-        times.push(begin.elapsed().as_secs_f64());
+        times.push(append_start.elapsed().as_secs_f64());
     }
     Ok(times)
 }

@@ -1,4 +1,4 @@
-//! Which runs a comparison takes, and in which order.
+//! Expands the options of `bench` into an ordered list of runs.
 
 use super::run::RunSpec;
 use crate::cli::{BackendChoice, BenchArgs, Switch};
@@ -6,18 +6,18 @@ use crate::lab::report::Setting;
 use crate::lab::workload::Keys;
 use electrode_replica::node::config::OffloadChoice;
 
-/// All runs, in their order.
+/// Returns all runs in execution order.
 pub fn plan(args: &BenchArgs) -> Vec<RunSpec> {
     let settings = settings(args);
     let mut plan = Vec::new();
     for repeat in 0..usize::from(args.repeat) {
         for setting in &settings {
-            let mut compared = compared(args, setting);
-            // Nobody is always first on a machine that has just rested.
+            let mut variants = variants(args, setting);
+            // Alternate the order, so that no backend always runs first.
             if repeat % 2 == 1 {
-                compared.reverse();
+                variants.reverse();
             }
-            plan.extend(compared.into_iter().map(|(backend, offloads, setting)| RunSpec {
+            plan.extend(variants.into_iter().map(|(backend, offloads, setting)| RunSpec {
                 backend,
                 setting,
                 offloads,
@@ -31,11 +31,11 @@ pub fn plan(args: &BenchArgs) -> Vec<RunSpec> {
     plan
 }
 
-/// Every combination of what the flags list, but for what is compared within one setting ([`compared`]).
+/// Returns every combination of the options, except those that [`variants`] varies.
 fn settings(args: &BenchArgs) -> Vec<Setting> {
     let generators = Some(args.generators).filter(|count| *count > 1);
-    let usual = Setting { apart: args.apart, generators, ..Setting::default() };
-    let settings = vary(vec![usual], &args.replicas, |s, replicas| s.replicas = replicas);
+    let base = Setting { apart: args.apart, generators, ..Setting::default() };
+    let settings = vary(vec![base], &args.replicas, |s, replicas| s.replicas = replicas);
     let settings = vary(settings, &args.clients, |s, clients| s.clients = clients);
     let settings = vary(settings, &optional(&args.rate), |s, rate| s.rate_rps = rate);
     let settings = vary(settings, &args.batch, |s, batch| s.batch = batch);
@@ -47,7 +47,7 @@ fn settings(args: &BenchArgs) -> Vec<Setting> {
     distinct(vary(settings, &args.payload_bytes, |s, bytes| s.payload_bytes = bytes))
 }
 
-/// Each of the settings with each of the values.
+/// Returns the cross product of `settings` and `values`.
 pub fn vary<T: Copy>(settings: Vec<Setting>, values: &[T], set: fn(&mut Setting, T)) -> Vec<Setting> {
     let with = |mut setting: Setting, value: &T| {
         set(&mut setting, *value);
@@ -56,13 +56,13 @@ pub fn vary<T: Copy>(settings: Vec<Setting>, values: &[T], set: fn(&mut Setting,
     settings.iter().flat_map(|setting| values.iter().map(move |value| with(*setting, value))).collect()
 }
 
-/// The values of a flag, or that there is none.
+/// Wraps each value in `Some`, or returns a single `None` if there are no values.
 pub fn optional<T: Copy>(values: &[T]) -> Vec<Option<T>> {
     if values.is_empty() { vec![None] } else { values.iter().copied().map(Some).collect() }
 }
 
-/// What is compared is neighbours: backends, and each with itself under another promise.
-fn compared(args: &BenchArgs, setting: &Setting) -> Vec<(BackendChoice, OffloadChoice, Setting)> {
+/// Returns the variants of one setting that are compared with each other, and must therefore run back to back.
+fn variants(args: &BenchArgs, setting: &Setting) -> Vec<(BackendChoice, OffloadChoice, Setting)> {
     let settings = vary(vec![*setting], &args.durability, |s, durability| s.durability = durability);
     let settings = vary(settings, &args.authentication, |s, keys| s.authentication = keys == Switch::On);
     let settings = vary(settings, &args.read_leases, |s, leases| s.no_leases = leases == Switch::Off);
@@ -74,7 +74,7 @@ fn compared(args: &BenchArgs, setting: &Setting) -> Vec<(BackendChoice, OffloadC
     distinct(settings.into_iter().flat_map(each))
 }
 
-/// A backend with the offloads that were asked for, and perhaps with each alone.
+/// Returns the backend with the requested offloads, and with each single one for `--each-offload`.
 fn offloads(args: &BenchArgs, backend: BackendChoice) -> Vec<(BackendChoice, OffloadChoice)> {
     let none = OffloadChoice::NONE;
     let alone = [
@@ -86,7 +86,7 @@ fn offloads(args: &BenchArgs, backend: BackendChoice) -> Vec<(BackendChoice, Off
     each.iter().copied().chain([args.fast_path.offloads]).map(|offloads| (backend, offloads)).collect()
 }
 
-/// Who asks for the same twice gets it once: pairs are counted.
+/// Removes duplicates and preserves the order.
 pub fn distinct<T: PartialEq>(values: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut found = Vec::new();
     for value in values {
@@ -104,7 +104,7 @@ mod tests {
     use electrode_replica::node::config::Durability;
 
     #[test]
-    fn backends_are_interleaved_in_turning_order() {
+    fn backends_alternate_order() {
         let plan = plan(&args("--replicas 3,5 --clients 1,16 --backends udp,ebpf --repeat 2"));
         assert_eq!(plan.len(), 2 * 2 * 2 * 2);
         for pair in plan.chunks(2) {
@@ -118,22 +118,22 @@ mod tests {
     }
 
     #[test]
-    fn runs_with_and_without_keys_are_neighbours() {
+    fn authentication_variants_are_adjacent() {
         let plan =
             plan(&args("--replicas 3 --clients 1,16 --backends udp,ebpf --authentication off,on --repeat 2"));
         assert_eq!(plan.len(), 2 * 2 * 2 * 2);
-        for four in plan.chunks(4) {
-            let with: Vec<_> = four.iter().filter(|spec| spec.setting.authentication).collect();
+        for chunk in plan.chunks(4) {
+            let with: Vec<_> = chunk.iter().filter(|spec| spec.setting.authentication).collect();
             assert_eq!(with.len(), 2);
             assert_ne!(with[0].backend, with[1].backend);
-            assert!(four.iter().all(|spec| spec.setting.clients == four[0].setting.clients));
-            assert!(four.iter().all(|spec| spec.repeat == four[0].repeat));
+            assert!(chunk.iter().all(|spec| spec.setting.clients == chunk[0].setting.clients));
+            assert!(chunk.iter().all(|spec| spec.repeat == chunk[0].repeat));
         }
-        assert!(!plan[0].setting.authentication && plan[8].setting.authentication, "in turning order");
+        assert!(!plan[0].setting.authentication && plan[8].setting.authentication, "the order alternates");
     }
 
     #[test]
-    fn rates_and_single_offloads_are_runs_of_their_own() {
+    fn rates_and_single_offloads_get_own_runs() {
         let plan = plan(&args("--replicas 3 --clients 64 --rate 1000,2000 --each-offload --repeat 1"));
         let runs: Vec<_> = plan
             .iter()
@@ -145,28 +145,28 @@ mod tests {
     }
 
     #[test]
-    fn runs_in_memory_and_on_disk_are_neighbours() {
+    fn durability_variants_are_adjacent() {
         let plan = plan(&args("--replicas 3 --backends udp,ebpf --durability memory,disk --repeat 1"));
-        for four in plan.chunks(4) {
-            assert_eq!(distinct(four.iter().map(|spec| spec.setting.clients)).len(), 1);
-            let kept: Vec<_> = four.iter().map(|spec| (spec.setting.durability, spec.backend)).collect();
+        for chunk in plan.chunks(4) {
+            assert_eq!(distinct(chunk.iter().map(|spec| spec.setting.clients)).len(), 1);
+            let actual: Vec<_> = chunk.iter().map(|spec| (spec.setting.durability, spec.backend)).collect();
             let with = |durability| [(durability, BackendChoice::Udp), (durability, BackendChoice::Ebpf)];
-            assert_eq!(kept, [with(Durability::Memory), with(Durability::Disk)].concat());
+            assert_eq!(actual, [with(Durability::Memory), with(Durability::Disk)].concat());
         }
         let one = args("--durability disk");
-        assert_eq!(one.durability, [Durability::Disk], "as it was before it was a list");
+        assert_eq!(one.durability, [Durability::Disk], "a single value is accepted");
     }
 
     #[test]
-    fn sizes_of_the_log_are_settings() {
+    fn log_slots_are_varied() {
         let plan = plan(&args("--replicas 3 --clients 16 --log-slots 1024,16384 --repeat 1"));
         let slots: Vec<_> = plan.iter().map(|spec| spec.setting.log_slots).collect();
         assert_eq!(slots, [1024, 1024, 16_384, 16_384]);
     }
 
-    /// `scripts/bench` asks for nothing that would be refused after half an hour.
+    /// An invalid line in `scripts/bench` would otherwise fail only after half an hour.
     #[test]
-    fn the_comparisons_of_the_script_can_be_made() {
+    fn bench_script_options_are_valid() {
         let script = include_str!("../../../../scripts/bench");
         let listed = script.split("END").nth(1).unwrap();
         let lines: Vec<&str> = listed.lines().filter(|line| line.contains(" --")).collect();
@@ -174,20 +174,20 @@ mod tests {
         for line in lines {
             let (_, options) = line.split_once(" --").unwrap();
             let args = args(&format!("--{options}"));
-            assert_eq!(crate::lab::bench::wrong_use(&args), None, "{line}");
+            assert_eq!(crate::lab::bench::usage_error(&args), None, "{line}");
             assert!(plan(&args).len() > 1, "{line}");
         }
     }
 
     #[test]
-    fn nothing_runs_twice() {
+    fn duplicate_options_run_once() {
         let count = |line| plan(&args(line)).len();
         assert_eq!(count("--replicas 3 --clients 4 --each-offload --offloads quorum --repeat 1"), 1 + 3);
         assert_eq!(count("--replicas 3,3 --clients 4,4 --backends udp,udp --repeat 1"), 1);
     }
 
     #[test]
-    fn a_title_names_the_offloads_that_vary() {
+    fn title_names_varied_offloads() {
         let titles: Vec<_> = plan(&args("--replicas 3 --clients 4 --each-offload --repeat 1"))
             .iter()
             .map(|spec| spec.title().split(':').next().unwrap().to_owned())

@@ -1,5 +1,4 @@
-//! Visible progress: a bar on a terminal, one line a run elsewhere. On standard error, so that the results on
-//! standard output can be redirected.
+//! Progress display: a bar on a terminal, and one line per run otherwise. It uses stderr, so that the results can be redirected.
 
 use std::io::IsTerminal;
 
@@ -18,7 +17,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Of so many runs.
+    /// Creates a display for `runs` runs.
     pub fn new(runs: usize) -> Self {
         let bar = std::io::stderr().is_terminal().then(|| {
             let bar = ProgressBar::with_draw_target(Some(runs as u64 * STEPS), ProgressDrawTarget::stderr());
@@ -30,7 +29,7 @@ impl Progress {
         Self { bar, runs, done: 0, title: String::new() }
     }
 
-    /// A run begins.
+    /// Starts the next run.
     pub fn begin(&mut self, title: &str) {
         self.title = format!("[{}/{}] {title}", self.done + 1, self.runs);
         match &self.bar {
@@ -39,8 +38,8 @@ impl Progress {
         }
     }
 
-    /// So much of the run is over, at this rate.
-    pub fn moved(&mut self, fraction: f64, requests_per_second: f64) {
+    /// Shows the completed fraction of the current run and its throughput.
+    pub fn update(&mut self, fraction: f64, requests_per_second: f64) {
         if let Some(bar) = &self.bar {
             let steps = (fraction.clamp(0.0, 1.0) * STEPS as f64) as u64;
             bar.set_position(self.done as u64 * STEPS + steps);
@@ -48,7 +47,7 @@ impl Progress {
         }
     }
 
-    /// The run is over.
+    /// Ends the current run and prints its result.
     pub fn end(&mut self, result: &str) {
         self.done += 1;
         self.note(&format!("{}: {result}", self.title));
@@ -57,7 +56,7 @@ impl Progress {
         }
     }
 
-    /// A line that stays.
+    /// Prints a line above the bar.
     pub fn note(&self, line: &str) {
         match &self.bar {
             Some(bar) => bar.suspend(|| eprintln!("{line}")),
@@ -65,7 +64,7 @@ impl Progress {
         }
     }
 
-    /// All runs are over: the bar goes.
+    /// Removes the bar.
     pub fn finish(&mut self) {
         if let Some(bar) = self.bar.take() {
             bar.finish_and_clear();

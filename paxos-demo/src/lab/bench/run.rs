@@ -1,4 +1,4 @@
-//! One run: a fresh group, load, and what it cost.
+//! A single benchmark run: starts a fresh group, loads it and measures the cost per request.
 
 use std::io;
 use std::path::PathBuf;
@@ -18,47 +18,47 @@ use electrode_replica::core::status::RoleName;
 use electrode_replica::node::config::OffloadChoice;
 use electrode_replica::node::process::NodeStatus;
 
-/// How long replicas may take to hold the same state once the load has ended.
+/// How long replicas may take to reach the same state after the load ends.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(10);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What to run.
+/// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct RunSpec {
-    /// How packets are sent and handled.
+    /// The network backend.
     pub backend: BackendChoice,
-    /// What makes runs comparable.
+    /// The parameters that comparable runs share.
     pub setting: Setting,
-    /// Jobs that go to the kernel.
+    /// The enabled offloads.
     pub offloads: OffloadChoice,
     /// Where the ingress programs are attached.
     pub hook: HookChoice,
-    /// Length of the measured window.
+    /// Duration of the measurement window.
     pub seconds: f64,
-    /// Number of the repeat.
+    /// Index of the repeat.
     pub repeat: usize,
-    /// What is started as a replica; this very program if absent.
+    /// The replicas' executable. Defaults to the current one.
     pub program: Option<PathBuf>,
 }
 
 impl RunSpec {
-    /// The run in a few words.
+    /// Returns a short description of the run.
     pub fn title(&self) -> String {
         let name = report::name(self.backend.as_str(), &self.offloads.names());
         format!("{name}: {}", self.setting)
     }
 }
 
-/// A run and what else was found.
+/// The measurements and check results of a run.
 #[derive(Clone, Debug)]
 pub struct Measured {
-    /// For the report.
+    /// The entry for the report.
     pub run: Run,
-    /// Answers that were checked.
+    /// The number of responses checked.
     pub checked: u64,
-    /// Wrong or missing answers and differing states, described.
+    /// Descriptions of wrong or missing responses and of diverged states.
     pub problems: Vec<String>,
-    /// What carried the packets.
+    /// The network: `bridge` or `loopback`.
     pub fabric: &'static str,
 }
 
@@ -93,19 +93,19 @@ pub fn measure_on(
     let mut cluster = Cluster::start_on(cluster_spec, links, stop)?;
 
     let Setting { clients, keys, generators, .. } = spec.setting;
-    let length = Duration::from_secs_f64(spec.seconds);
+    let duration = Duration::from_secs_f64(spec.seconds);
     let loads = spec.setting.load().parts(generators.map_or(1, usize::from));
     let ((before, after), outcomes, written) =
-        under_loads(std::slice::from_mut(&mut cluster), &loads, stop, progress, |watch| {
+        under_loads(std::slice::from_mut(&mut cluster), &loads, stop, progress, |monitor| {
             // Each key is written first.
-            watch.until_answered(
+            monitor.until_answered(
                 keys.map_or(0, |keys| u64::from(keys.share(clients).count) * clients as u64),
             )?;
-            watch.warm_up()?;
-            let before = Sample::take(watch)?;
-            watch.begin(length);
-            watch.until(length)?;
-            Ok((before, Sample::take(watch)?))
+            monitor.warm_up()?;
+            let before = Sample::take(monitor)?;
+            monitor.begin(duration);
+            monitor.until(duration)?;
+            Ok((before, Sample::take(monitor)?))
         })?;
     let outcome = outcomes.into_iter().reduce(Outcome::join).expect("there is a generator");
     check_backend(spec.backend, &after.statuses)?;
@@ -138,35 +138,35 @@ pub fn measure_on(
     Ok((Measured { run, checked: outcome.checked, problems, fabric: cluster.fabric_name() }, traffic))
 }
 
-/// Bytes that the replicas have sent to each other; unknown on loopback.
+/// Returns the bytes that the replicas have sent to each other, or `None` on loopback.
 pub(crate) fn bytes_sent(cluster: &Cluster) -> Result<Option<u64>, ClusterError> {
     Ok(cluster.fabric().map(traffic::between_replicas).transpose()?)
 }
 
-/// What was read at one moment.
+/// Counters and CPU times at one instant.
 struct Sample {
-    answered: u64,
+    completed: u64,
     machine: MachineCpu,
     processes: Vec<ProcessCpu>,
     statuses: Vec<NodeStatus>,
 }
 
 impl Sample {
-    /// Of the only group that is watched.
-    fn take(watch: &Watch<'_>) -> Result<Self, BenchError> {
+    /// Samples the only group under load.
+    fn take(monitor: &Watch<'_>) -> Result<Self, BenchError> {
         let system = BenchError::system;
-        let cluster = &watch.clusters()[0];
+        let cluster = &monitor.clusters()[0];
         let statuses = statuses(cluster)?;
         let processes = (0..statuses.len())
             .map(|id| cluster.pid(id).map_or(Ok(ProcessCpu::default()), process_cpu))
             .collect::<io::Result<_>>()
             .map_err(system("read the CPU time of a replica"))?;
         let machine = MachineCpu::now().map_err(system("read the machine's CPU time"))?;
-        Ok(Self { answered: watch.answered(), machine, processes, statuses })
+        Ok(Self { completed: monitor.answered(), machine, processes, statuses })
     }
 }
 
-/// What a request cost between two samples.
+/// The cost per request between two samples.
 #[derive(Debug, Default)]
 struct Cost {
     machine_us: f64,
@@ -179,21 +179,21 @@ struct Cost {
 
 impl Cost {
     fn between(before: &Sample, after: &Sample) -> Self {
-        let requests = (after.answered - before.answered).max(1) as f64;
+        let requests = (after.completed - before.completed).max(1) as f64;
         let machine_us = after.machine.since(before.machine).as_secs_f64() * 1e6 / requests;
         let mut cost = Self { machine_us, ..Self::default() };
         let followers = (after.statuses.len() - 1).max(1) as f64;
         for (id, status) in after.statuses.iter().enumerate() {
             let cpu = after.processes[id].since(before.processes[id]);
-            let each = |time: Duration| time.as_secs_f64() * 1e6 / requests;
+            let per_request = |time: Duration| time.as_secs_f64() * 1e6 / requests;
             let calls =
                 status.node.syscalls.saturating_sub(before.statuses[id].node.syscalls) as f64 / requests;
             if status.replica.role == RoleName::Leader {
-                cost.leader_us += each(cpu.total());
-                cost.leader_user_us += each(cpu.user);
+                cost.leader_us += per_request(cpu.total());
+                cost.leader_user_us += per_request(cpu.user);
                 cost.leader_syscalls += calls;
             } else {
-                cost.follower_us += each(cpu.total()) / followers;
+                cost.follower_us += per_request(cpu.total()) / followers;
                 cost.follower_syscalls += calls / followers;
             }
         }
@@ -201,13 +201,14 @@ impl Cost {
     }
 }
 
-/// A figure that carries the name of a backend must come from it.
-pub(crate) fn check_backend(asked: BackendChoice, statuses: &[NodeStatus]) -> Result<(), BenchError> {
-    let other = |status: &&NodeStatus| asked != BackendChoice::Auto && status.node.backend != asked.as_str();
-    match statuses.iter().find(other) {
+/// Fails if a replica fell back to another backend, which would mislabel the results.
+pub(crate) fn check_backend(requested: BackendChoice, statuses: &[NodeStatus]) -> Result<(), BenchError> {
+    let differs =
+        |status: &&NodeStatus| requested != BackendChoice::Auto && status.node.backend != requested.as_str();
+    match statuses.iter().find(differs) {
         None => Ok(()),
         Some(status) => Err(BenchError::WrongBackend {
-            asked,
+            asked: requested,
             id: status.replica.id.index(),
             got: status.node.backend.clone(),
             reason: status.node.fallback.clone().unwrap_or_else(|| "no reason reported".to_owned()),
@@ -215,18 +216,18 @@ pub(crate) fn check_backend(asked: BackendChoice, statuses: &[NodeStatus]) -> Re
     }
 }
 
-/// What every replica says of itself; an error if one does not answer.
+/// Returns the status of every replica. Fails if one does not respond.
 pub(crate) fn statuses(cluster: &Cluster) -> Result<Vec<NodeStatus>, BenchError> {
-    let silent = |id| {
+    let no_response = |id| {
         let text = format!("replica {id} does not respond");
         let source = io::Error::new(io::ErrorKind::TimedOut, text);
         BenchError::System { action: "query the status", source }
     };
     let found = cluster.statuses(STATUS_TIMEOUT)?;
-    found.into_iter().enumerate().map(|(id, status)| status.ok_or_else(|| silent(id))).collect()
+    found.into_iter().enumerate().map(|(id, status)| status.ok_or_else(|| no_response(id))).collect()
 }
 
-/// Counters that are not there must not be read as zeros.
+/// Fails if a status lacks its counters, which would otherwise read as zeros.
 pub(crate) fn check_counters(statuses: &[NodeStatus]) -> io::Result<()> {
     statuses.iter().find(|status| !status.node.has_counters()).map_or(Ok(()), |status| {
         let id = status.replica.id.index();
@@ -256,7 +257,7 @@ pub(crate) fn converge(cluster: &Cluster, stop: &Stop) -> Result<Result<(), Stri
     }
 }
 
-/// Whether the states agree; `None` while some replica has ops to apply or does not answer.
+/// Compares the replicas' states. Returns `None` while a replica has ops to apply or does not respond.
 fn same_state(statuses: &[Option<NodeStatus>]) -> Option<Result<(), String>> {
     let replicas: Vec<_> = statuses.iter().flatten().map(|status| &status.replica).collect();
     let last_op = replicas.iter().map(|replica| replica.last_op).max()?;
@@ -316,18 +317,18 @@ mod tests {
         let differ = all(&[status(0, 9, 7, 0), status(1, 9, 8, 0)]);
         assert!(same_state(&differ).unwrap().unwrap_err().contains("after op 9"));
         let behind = all(&[status(0, 9, 7, 0), status(1, 8, 7, 0)]);
-        assert_eq!(same_state(&behind), None, "one has yet to apply: that says nothing");
-        assert_eq!(same_state(&[same[0].clone(), None]), None, "one does not answer");
+        assert_eq!(same_state(&behind), None, "a replica is still applying");
+        assert_eq!(same_state(&[same[0].clone(), None]), None, "a replica does not respond");
         assert_eq!(same_state(&[]), None);
     }
 
     #[test]
     fn costs_are_per_request_and_follower() {
         let machine = MachineCpu::now().unwrap();
-        let sample = |answered, cpu: [u64; 3], calls: [u64; 3]| Sample {
-            answered,
+        let sample = |completed, cpu: [u64; 3], calls: [u64; 3]| Sample {
+            completed,
             machine,
-            // A quarter of it in user space.
+            // A quarter of the time is user time.
             processes: cpu
                 .map(|us| ProcessCpu {
                     user: Duration::from_micros(us) / 4,
@@ -344,19 +345,19 @@ mod tests {
     }
 
     #[test]
-    fn counters_that_are_not_there_are_no_zeros() {
-        let mut one = status(1, 1, 1, 0);
-        assert!(check_counters(&[one.clone()]).unwrap_err().to_string().contains("replica 1"));
-        one.node.endpoint = [("received".to_owned(), 1)].into();
-        assert!(check_counters(&[one.clone()]).is_ok());
-        one.node.hook = "tc".to_owned();
-        assert!(check_counters(&[one.clone()]).is_err(), "a program has met the question");
-        one.node.verdicts = [("pass_message".to_owned(), 1)].into();
-        assert!(check_counters(&[one]).is_ok());
+    fn missing_counters_are_an_error() {
+        let mut replica = status(1, 1, 1, 0);
+        assert!(check_counters(&[replica.clone()]).unwrap_err().to_string().contains("replica 1"));
+        replica.node.endpoint = [("received".to_owned(), 1)].into();
+        assert!(check_counters(&[replica.clone()]).is_ok());
+        replica.node.hook = "tc".to_owned();
+        assert!(check_counters(&[replica.clone()]).is_err(), "the status request itself must have a verdict");
+        replica.node.verdicts = [("pass_message".to_owned(), 1)].into();
+        assert!(check_counters(&[replica]).is_ok());
     }
 
     #[test]
-    fn figures_of_another_backend_are_refused() {
+    fn wrong_backend_is_rejected() {
         let statuses = [status(0, 1, 1, 0), status(1, 1, 1, 0)];
         assert!(check_backend(BackendChoice::Udp, &statuses).is_ok());
         assert!(check_backend(BackendChoice::Auto, &statuses).is_ok());

@@ -1,4 +1,4 @@
-//! Reports as tables for people.
+//! Formats reports as text tables.
 
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{CellAlignment, Table};
@@ -7,7 +7,7 @@ use super::plan::distinct;
 use crate::lab::report::{BASELINE, Report, Run, Series, Setting, Summary, median, series};
 use electrode_replica::node::config::{Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT};
 
-/// A run in a few words.
+/// Summarises a run in one line.
 pub fn one_line(run: &Run) -> String {
     let mut line = format!(
         "{} requests/s, p50 {} us, p99 {} us, {} us CPU per request",
@@ -22,46 +22,46 @@ pub fn one_line(run: &Run) -> String {
     line
 }
 
-/// One row for each setting and backend: medians over the repeats, and ratios of pairs.
+/// Returns a table with one row per setting and backend: medians over the repeats, and ratios of paired runs.
 pub fn comparison(report: &Report) -> Table {
     let mut all = series(&report.runs);
-    all.sort_by_key(|of| of.setting);
-    let settings: Vec<Setting> = all.iter().map(|of| of.setting).collect();
-    let rows: Vec<_> = all.iter().map(|of| row(report, of, &settings)).collect();
+    all.sort_by_key(|data| data.setting);
+    let settings: Vec<Setting> = all.iter().map(|data| data.setting).collect();
+    let rows: Vec<_> = all.iter().map(|data| row(report, data, &settings)).collect();
     let has_content = |column: &usize| rows.iter().any(|row| !row[*column].1.is_empty());
     let shown: Vec<usize> = (0..rows.first().map_or(0, Vec::len)).filter(has_content).collect();
     let header = shown.iter().map(|column| rows[0][*column].0);
-    let numbers = header.clone().take_while(|heading| *heading != "requests/s").count();
+    let first_numeric = header.clone().take_while(|heading| *heading != "requests/s").count();
     let cells = rows.iter().map(|row| shown.iter().map(|column| row[*column].1.clone()).collect());
-    table(header, numbers, cells.collect())
+    table(header, first_numeric, cells.collect())
 }
 
-/// The heading and the cell of each column. A column that is empty in every row is left out.
+/// Returns the heading and the cell of each column. A column that is empty in every row is left out.
 fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<(&'static str, String)> {
     let setting = series.setting;
     let Setting { replicas, clients, rate_rps, payload_bytes, batch, durability, .. } = setting;
     let Setting { authentication, log_slots, reads, no_leases, no_kernel_reads, apart, .. } = setting;
-    // What is usual is not said unless something else is in the table, too.
-    let unless_all = |usual: fn(&Setting) -> bool, text: String| {
-        if settings.iter().all(usual) { String::new() } else { text }
+    // Hide a parameter that has its default value in every row.
+    let unless_all = |is_default: fn(&Setting) -> bool, text: String| {
+        if settings.iter().all(is_default) { String::new() } else { text }
     };
-    let of = |value: fn(&Run) -> f64, write: fn(f64) -> String| {
-        series.median(&report.runs, value).map_or("-".to_owned(), write)
+    let median_cell = |value: fn(&Run) -> f64, render: fn(f64) -> String| {
+        series.median(&report.runs, value).map_or("-".to_owned(), render)
     };
-    let summary = |vs: &str, without: Setting| {
+    let summary = |vs: &str, baseline: Setting| {
         report.summary.iter().find(|s| {
             (s.setting, s.backend.as_str(), s.offloads.as_slice())
                 == (setting, series.backend, series.offloads)
                 && (s.vs.as_str(), s.vs_authentication, s.vs_durability)
-                    == (vs, without.authentication, without.durability)
-                && (s.vs_no_leases, s.vs_no_kernel_reads) == (without.no_leases, without.no_kernel_reads)
-                && s.vs_two_threads == without.two_threads
+                    == (vs, baseline.authentication, baseline.durability)
+                && (s.vs_no_leases, s.vs_no_kernel_reads) == (baseline.no_leases, baseline.no_kernel_reads)
+                && s.vs_two_threads == baseline.two_threads
         })
     };
     let ratio = if series.backend == BASELINE { None } else { summary(BASELINE, setting) };
     let ratio_text = |value: fn(&Summary) -> f64| ratio.map_or(String::new(), |s| format!("{:.2}", value(s)));
-    let to_itself = |without: Setting| {
-        let ratio = if without == setting { None } else { summary(series.backend, without) };
+    let same_backend_ratio = |baseline: Setting| {
+        let ratio = if baseline == setting { None } else { summary(series.backend, baseline) };
         ratio.map_or(String::new(), |s| format!("{:.2} ({})", s.throughput_ratio, quartiles(s)))
     };
     vec![
@@ -84,23 +84,23 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<(&'sta
         ("generators", setting.generators.map_or_else(String::new, |count| count.to_string())),
         ("leader threads", unless_all(|s| !s.two_threads, (1 + u8::from(setting.two_threads)).to_string())),
         ("backend", series.name()),
-        ("requests/s", of(|r| r.throughput_rps, grouped)),
-        ("p50 us", of(|r| r.latency_us.p50, short)),
-        ("p99 us", of(|r| r.latency_us.p99, short)),
-        ("CPU us/req", of(|r| r.cpu_us_per_request, short)),
-        ("leader us/req", of(|r| r.leader_cpu_us_per_request, short)),
-        ("in user space", of(|r| r.leader_user_us_per_request, short)),
-        ("leader calls/req", of(|r| r.leader_syscalls_per_request, precise)),
-        ("follower calls/req", of(|r| r.follower_syscalls_per_request, precise)),
+        ("requests/s", median_cell(|r| r.throughput_rps, grouped)),
+        ("p50 us", median_cell(|r| r.latency_us.p50, short)),
+        ("p99 us", median_cell(|r| r.latency_us.p99, short)),
+        ("CPU us/req", median_cell(|r| r.cpu_us_per_request, short)),
+        ("leader us/req", median_cell(|r| r.leader_cpu_us_per_request, short)),
+        ("in user space", median_cell(|r| r.leader_user_us_per_request, short)),
+        ("leader calls/req", median_cell(|r| r.leader_syscalls_per_request, precise)),
+        ("follower calls/req", median_cell(|r| r.follower_syscalls_per_request, precise)),
         ("vs udp", ratio_text(|s| s.throughput_ratio)),
         ("quartiles", ratio.map_or(String::new(), quartiles)),
         ("p50 x", ratio_text(|s| s.p50_ratio)),
         ("CPU ratio", ratio_text(|s| s.cpu_ratio)),
-        ("vs no auth", to_itself(Setting { authentication: false, ..setting })),
-        ("vs memory", to_itself(Setting { durability: Durability::Memory, ..setting })),
-        ("vs no leases", to_itself(Setting { no_leases: true, ..setting })),
-        ("vs no kernel reads", to_itself(Setting { no_kernel_reads: true, ..setting })),
-        ("vs one thread", to_itself(Setting { two_threads: false, ..setting })),
+        ("vs no auth", same_backend_ratio(Setting { authentication: false, ..setting })),
+        ("vs memory", same_backend_ratio(Setting { durability: Durability::Memory, ..setting })),
+        ("vs no leases", same_backend_ratio(Setting { no_leases: true, ..setting })),
+        ("vs no kernel reads", same_backend_ratio(Setting { no_kernel_reads: true, ..setting })),
+        ("vs one thread", same_backend_ratio(Setting { two_threads: false, ..setting })),
     ]
 }
 
@@ -109,7 +109,7 @@ fn quartiles(summary: &Summary) -> String {
     format!("{low:.2}-{high:.2}")
 }
 
-/// eBPF beside kernel UDP, one block for each setting; one column if only one backend ran.
+/// Returns a table of eBPF versus kernel UDP, with one block per setting and one column per backend.
 pub fn side_by_side(report: &Report) -> Table {
     let backends = distinct(report.runs.iter().map(|run| run.backend.as_str()));
     let mut header = vec!["setting", ""];
@@ -133,15 +133,15 @@ pub fn side_by_side(report: &Report) -> Table {
         ("syscalls per request, follower", |r| r.follower_syscalls_per_request, precise),
     ];
     for setting in distinct(report.runs.iter().map(|run| run.setting)) {
-        for (i, (name, value, write)) in lines.into_iter().enumerate() {
-            let of = |backend: &str| {
+        for (i, (name, value, render)) in lines.into_iter().enumerate() {
+            let median_of = |backend: &str| {
                 median(&select(&report.runs, backend, setting).iter().map(|r| value(r)).collect::<Vec<_>>())
             };
             let title = if i == 0 { setting.to_string() } else { String::new() };
             let mut row = vec![title, name.to_owned()];
-            row.extend(backends.iter().map(|backend| of(backend).map_or("-".to_owned(), write)));
+            row.extend(backends.iter().map(|backend| median_of(backend).map_or("-".to_owned(), render)));
             if compared {
-                row.push(match (of("ebpf"), of(BASELINE)) {
+                row.push(match (median_of("ebpf"), median_of(BASELINE)) {
                     (Some(ebpf), Some(udp)) if udp > 0.0 => format!("x{:.2}", ebpf / udp),
                     _ => String::new(),
                 });
@@ -152,11 +152,15 @@ pub fn side_by_side(report: &Report) -> Table {
     table(header, 2, rows)
 }
 
-/// A table of these rows, with numbers to the right: what is in the columns from `numbers` on.
-pub fn table<'h>(header: impl IntoIterator<Item = &'h str>, numbers: usize, rows: Vec<Vec<String>>) -> Table {
+/// Builds a table whose columns are right-aligned from `first_numeric` on.
+pub fn table<'h>(
+    header: impl IntoIterator<Item = &'h str>,
+    first_numeric: usize,
+    rows: Vec<Vec<String>>,
+) -> Table {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED).set_header(header).add_rows(rows);
-    for column in table.column_iter_mut().skip(numbers) {
+    for column in table.column_iter_mut().skip(first_numeric) {
         column.set_cell_alignment(CellAlignment::Right);
     }
     table
@@ -166,7 +170,7 @@ fn select<'r>(runs: &'r [Run], backend: &str, setting: Setting) -> Vec<&'r Run> 
     runs.iter().filter(|run| run.backend == backend && run.setting == setting).collect()
 }
 
-/// A large number with its thousands apart.
+/// Formats a number with thousands separators.
 pub fn grouped(value: f64) -> String {
     let digits = format!("{value:.0}");
     let mut text = String::new();
@@ -179,7 +183,7 @@ pub fn grouped(value: f64) -> String {
     text
 }
 
-/// A number with about three digits.
+/// Formats a number with about three significant digits.
 pub fn short(value: f64) -> String {
     if value < 100.0 { format!("{value:.1}") } else { format!("{value:.0}") }
 }
@@ -206,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_comparison_has_a_row_for_each_backend() {
+    fn comparison_has_row_per_backend() {
         let text = comparison(&report()).to_string();
         assert!(text.contains("25 000") && text.contains("10 000"), "{text}");
         assert!(text.contains("2.50"), "the ratio: {text}");
@@ -214,14 +218,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_usual_needs_no_column() {
+    fn default_parameters_have_no_column() {
         let head = |report: &Report| {
             comparison(report).header().unwrap().cell_iter().map(|c| c.content()).collect::<Vec<_>>()
         };
-        let usual = head(&report());
-        assert!(usual.iter().any(|name| name == "in user space"), "{usual:?}");
+        let default_columns = head(&report());
+        assert!(default_columns.iter().any(|name| name == "in user space"), "{default_columns:?}");
         for name in ["keys", "durability", "log slots", "vs no auth", "vs memory"] {
-            assert!(!usual.iter().any(|shown| shown == name), "{name}");
+            assert!(!default_columns.iter().any(|shown| shown == name), "{name}");
         }
         let mut on_disk = run("ebpf", 0, 5_000.0);
         on_disk.setting.durability = Durability::Disk;
@@ -229,12 +233,12 @@ mod tests {
         small.setting.log_slots = 1024;
         let Report { host, runs, .. } = report();
         let report = Report::new(host, [runs, vec![on_disk, small]].concat());
-        let unusual = head(&report);
+        let varied_columns = head(&report);
         for name in ["durability", "log slots", "vs memory"] {
-            assert!(unusual.iter().any(|shown| shown == name), "{name}");
+            assert!(varied_columns.iter().any(|shown| shown == name), "{name}");
         }
         let text = comparison(&report).to_string();
-        assert!(text.contains("0.20 (0.20-0.20)"), "5 000 by 25 000: {text}");
+        assert!(text.contains("0.20 (0.20-0.20)"), "5 000 / 25 000: {text}");
     }
 
     #[test]

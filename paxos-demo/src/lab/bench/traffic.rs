@@ -8,7 +8,7 @@ use super::plan::distinct;
 use super::table::table;
 use crate::lab::report::{median, round};
 
-/// The byte figures of one run.
+/// The traffic of one run.
 #[derive(Copy, Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct Traffic {
@@ -18,28 +18,32 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// `needed` is the size of the values that had to be replicated, once for each receiver.
+    /// Computes the figures. `needed` is the size of the replicated values times the number of receivers.
     pub fn new(bytes_per_second: f64, sent: Option<u64>, needed: u64) -> Self {
         let sent_per_needed = sent.filter(|_| needed > 0).map(|sent| round(sent as f64 / needed as f64, 3));
         Self { mb_per_second: round(bytes_per_second / 1e6, 4), sent_per_needed }
     }
 }
 
-/// Bytes that the replicas have sent to each other so far. The clients are on the last host.
+/// Returns the bytes that the replicas have sent to each other so far. The clients are on the last host.
 pub fn between_replicas(fabric: &Fabric) -> Result<u64, FabricError> {
     let clients = fabric.hosts().len() - 1;
     let sent: Result<u64, FabricError> = (0..clients).map(|i| Ok(fabric.traffic(i)?.sent_bytes)).sum();
     Ok(sent?.saturating_sub(fabric.traffic(clients)?.received_bytes))
 }
 
-/// The medians over the runs with the same title.
+/// Returns a table of the medians over the runs with the same title.
 pub fn summary(runs: &[(String, Traffic)]) -> Table {
     let row = |title: &String| {
-        let of = |value: fn(&Traffic) -> Option<f64>| {
+        let median_cell = |value: fn(&Traffic) -> Option<f64>| {
             let values = runs.iter().filter(|run| run.0 == *title).filter_map(|run| value(&run.1));
             median(&values.collect::<Vec<_>>()).map_or("-".to_owned(), |value| format!("{value:.2}"))
         };
-        vec![title.clone(), of(|run| Some(run.mb_per_second)), of(|run| run.sent_per_needed)]
+        vec![
+            title.clone(),
+            median_cell(|run| Some(run.mb_per_second)),
+            median_cell(|run| run.sent_per_needed),
+        ]
     };
     let titles = distinct(runs.iter().map(|(title, _)| title));
     table(["run", "MB/s", "bytes sent / needed"], 1, titles.into_iter().map(row).collect())

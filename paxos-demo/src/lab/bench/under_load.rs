@@ -1,4 +1,4 @@
-//! Groups under load, and whoever watches them meanwhile: the only way in which a comparison loads groups.
+//! Runs load generators against groups while a callback monitors them. All local benchmarks generate their load this way.
 
 use std::time::{Duration, Instant};
 
@@ -8,58 +8,58 @@ use crate::cli::stop::Stop;
 use crate::lab::cluster::{Cluster, ClusterError};
 use crate::lab::workload::{self, Control, Load, Outcome, Phase};
 
-/// Load before the measured window: caches, neighbours and the CPU's clock settle.
+/// Duration of the load before the measurement, in which caches, neighbour entries and the CPU frequency settle.
 pub const WARM_UP: Duration = Duration::from_millis(500);
-/// How often the display moves and the replicas are looked after.
-pub(crate) const GLANCE: Duration = Duration::from_millis(100);
+/// How often the progress display is updated and the replicas are checked.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Loads all `clusters` at once, each by a generator of its own, for as long as `watch` goes on. Returns what that
-/// found, and each generator.
+/// Loads all `clusters`, each with its own generator, until the callback returns. Returns its result and each
+/// generator's outcome.
 ///
-/// The load comes to its end, with every key read once more, unless `watch` fails or says [`Watch::abort`].
+/// The generators finish by reading every key once more, unless the callback fails or calls [`Watch::abort`].
 pub fn under_load<T>(
     clusters: &mut [Cluster],
     load: Load,
     stop: &Stop,
     progress: &mut Progress,
-    watch: impl FnOnce(&mut Watch<'_>) -> Result<T, BenchError>,
+    monitor: impl FnOnce(&mut Watch<'_>) -> Result<T, BenchError>,
 ) -> Result<(T, Vec<Outcome>), BenchError> {
-    under_loads(clusters, &[load], stop, progress, watch).map(|(found, outcomes, _)| (found, outcomes))
+    under_loads(clusters, &[load], stop, progress, monitor).map(|(result, outcomes, _)| (result, outcomes))
 }
 
-/// The same with a generator for each of the `loads` at each group. Also returns the bytes of all written values.
+/// Like [`under_load`], with a generator for each of the `loads` on each group. Also returns the bytes of all written values.
 pub(crate) fn under_loads<T>(
     clusters: &mut [Cluster],
     loads: &[Load],
     stop: &Stop,
     progress: &mut Progress,
-    watch: impl FnOnce(&mut Watch<'_>) -> Result<T, BenchError>,
+    monitor: impl FnOnce(&mut Watch<'_>) -> Result<T, BenchError>,
 ) -> Result<(T, Vec<Outcome>, u64), BenchError> {
-    let site = |(cluster, load): (&Cluster, &Load)| Ok((cluster.client_socket()?, cluster.group(), *load));
+    let target = |(cluster, load): (&Cluster, &Load)| Ok((cluster.client_socket()?, cluster.group(), *load));
     let pairs = clusters.iter().flat_map(|cluster| loads.iter().map(move |load| (cluster, load)));
-    let sites = pairs.map(site).collect::<Result<Vec<_>, ClusterError>>()?;
-    let controls: Vec<Control> = sites.iter().map(|_| Control::default()).collect();
+    let targets = pairs.map(target).collect::<Result<Vec<_>, ClusterError>>()?;
+    let controls: Vec<Control> = targets.iter().map(|_| Control::default()).collect();
     std::thread::scope(|scope| {
-        let generators: Vec<_> = sites
+        let generators: Vec<_> = targets
             .into_iter()
             .zip(&controls)
             .map(|((socket, group, load), control)| {
                 scope.spawn(move || workload::run(socket, &group, load, control))
             })
             .collect();
-        let window = Window { begin: Instant::now(), length: None, answered: 0 };
-        let mut watching = Watch { clusters, controls: &controls, stop, progress, window };
-        let found = watch(&mut watching);
-        watching.enter(if found.is_ok() { Phase::Drain } else { Phase::Abort });
+        let window = Window { started: Instant::now(), duration: None, completed: 0 };
+        let mut handle = Watch { clusters, controls: &controls, stop, progress, window };
+        let result = monitor(&mut handle);
+        handle.enter(if result.is_ok() { Phase::Drain } else { Phase::Abort });
         let outcomes = generators
             .into_iter()
             .map(|generator| generator.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
             .collect::<Result<Vec<_>, _>>();
-        Ok((found?, outcomes?, controls.iter().map(Control::written_bytes).sum()))
+        Ok((result?, outcomes?, controls.iter().map(Control::written_bytes).sum()))
     })
 }
 
-/// The watcher's side of a load that goes on.
+/// A handle for monitoring and controlling a running load.
 #[derive(Debug)]
 pub struct Watch<'a> {
     clusters: &'a mut [Cluster],
@@ -69,81 +69,81 @@ pub struct Watch<'a> {
     window: Window,
 }
 
-/// What the display shows.
+/// The measurement window that the progress display shows.
 #[derive(Debug)]
 struct Window {
-    begin: Instant,
-    /// Nothing is shown without it.
-    length: Option<Duration>,
-    /// When it began.
-    answered: u64,
+    started: Instant,
+    /// `None` during the warm-up.
+    duration: Option<Duration>,
+    /// Requests completed before the window started.
+    completed: u64,
 }
 
 impl Watch<'_> {
-    /// The groups.
+    /// Returns the groups.
     pub fn clusters(&self) -> &[Cluster] {
         self.clusters
     }
 
-    /// For a scenario that disturbs the groups and reports its own steps.
+    /// Borrows the groups and the display, for a scenario that injects faults and reports its own steps.
     pub(crate) fn parts(&mut self) -> (&mut [Cluster], &mut Progress) {
         (self.clusters, self.progress)
     }
 
-    /// Requests answered so far, by all groups.
+    /// Returns the number of requests that all groups have completed.
     pub fn answered(&self) -> u64 {
         self.controls.iter().map(Control::answered).sum()
     }
 
-    /// Bytes of the values written so far, by all groups.
+    /// Returns the bytes of the values written to all groups.
     pub(crate) fn written_bytes(&self) -> u64 {
         self.controls.iter().map(Control::written_bytes).sum()
     }
 
-    /// Lets everything settle.
+    /// Waits for [`WARM_UP`].
     pub fn warm_up(&mut self) -> Result<(), BenchError> {
-        self.until(self.passed() + WARM_UP)
+        self.until(self.elapsed() + WARM_UP)
     }
 
-    /// Waits until so many requests were answered, or none is any more.
+    /// Waits until `requests` have completed, or until progress stops.
     pub fn until_answered(&mut self, requests: u64) -> Result<(), BenchError> {
         let mut before = None;
         while self.answered() < requests && before.replace(self.answered()) != Some(self.answered()) {
-            self.until(self.passed() + WARM_UP)?;
+            self.until(self.elapsed() + WARM_UP)?;
         }
         Ok(())
     }
 
-    /// From here on requests are recorded and the display moves, which expects so much time.
-    pub fn begin(&mut self, length: Duration) {
+    /// Starts the measurement window. The progress display expects it to last `duration`.
+    pub fn begin(&mut self, duration: Duration) {
         self.enter(Phase::Measure);
-        self.window = Window { begin: Instant::now(), length: Some(length), answered: self.answered() };
+        self.window =
+            Window { started: Instant::now(), duration: Some(duration), completed: self.answered() };
     }
 
-    /// Time since [`Watch::begin`], or before that since the load began.
-    pub fn passed(&self) -> Duration {
-        self.window.begin.elapsed()
+    /// Returns the time since [`Watch::begin`] or, before that call, since the load started.
+    pub fn elapsed(&self) -> Duration {
+        self.window.started.elapsed()
     }
 
-    /// Waits until so much time has [`passed`](Watch::passed). Fails at once if a replica ends, which the error names,
-    /// or if the user does not want it any more.
-    pub fn until(&mut self, passed: Duration) -> Result<(), BenchError> {
+    /// Waits until [`Watch::elapsed`] reaches `target`. Fails as soon as a replica exits or a stop is requested.
+    pub fn until(&mut self, target: Duration) -> Result<(), BenchError> {
         loop {
-            let now = self.passed();
-            self.show(now);
-            // Who ends all processes of a service at once ends the replicas as well, which is no failure of theirs.
+            let now = self.elapsed();
+            self.show_progress(now);
+            // Check this first: a signal to the whole process group also ends the replicas, which is not a failure.
             if self.stop.requested() {
                 return Err(ClusterError::Interrupted.into());
             }
             self.check_alive()?;
-            if now >= passed {
+            if now >= target {
                 return Ok(());
             }
-            self.stop.sleep(GLANCE.min(passed - now));
+            self.stop.sleep(POLL_INTERVAL.min(target - now));
         }
     }
 
-    /// The load is to stop at once, whatever is under way.
+    /// Stops the load without waiting for requests in flight.
     pub fn abort(&self) {
         self.enter(Phase::Abort);
     }
@@ -152,11 +152,11 @@ impl Watch<'_> {
         self.controls.iter().for_each(|control| control.enter(phase));
     }
 
-    fn show(&mut self, passed: Duration) {
-        let Window { length, answered, .. } = self.window;
-        if let Some(length) = length {
-            let rate = (self.answered() - answered) as f64 / passed.as_secs_f64().max(0.001);
-            self.progress.moved(passed.as_secs_f64() / length.as_secs_f64(), rate);
+    fn show_progress(&mut self, elapsed: Duration) {
+        let Window { duration, completed, .. } = self.window;
+        if let Some(duration) = duration {
+            let rate = (self.answered() - completed) as f64 / elapsed.as_secs_f64().max(0.001);
+            self.progress.update(elapsed.as_secs_f64() / duration.as_secs_f64(), rate);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Whether a comparison succeeded.
+//! Decides whether a benchmark passed.
 
 use super::plan::distinct;
 use super::run::Measured;
@@ -6,7 +6,7 @@ use crate::cli::BackendChoice;
 use crate::lab::report::{BASELINE, Report};
 use crate::lab::runner::Results;
 
-/// Says whether all was right, and the exit code for it.
+/// Prints whether all checks passed, and returns the exit code.
 pub fn verdict(report: &Report, measured: &[Measured]) -> u8 {
     results(report, measured).verdict()
 }
@@ -16,21 +16,21 @@ pub(in crate::lab) fn results(report: &Report, measured: &[Measured]) -> Results
     let success = format!(
         "All {checked} responses were correct, and in every run all replicas ended in the same state."
     );
-    let errors = Vec::from_iter(fault(report, checked));
+    let errors = Vec::from_iter(failure(report, checked));
     Results { json: report.to_json(), errors, success: Some(success), ..Results::default() }
 }
 
-fn fault(report: &Report, checked: u64) -> Option<String> {
+fn failure(report: &Report, checked: u64) -> Option<String> {
     if report.errors() > 0 {
         return Some(format!("{} of {checked} responses were wrong or missing (see above)", report.errors()));
     }
-    let silent = report.runs.iter().find(|run| run.requests == 0)?;
-    Some(format!("{} completed no request in a measurement window ({})", silent.backend, silent.setting))
+    let stalled = report.runs.iter().find(|run| run.requests == 0)?;
+    Some(format!("{} completed no request in a measurement window ({})", stalled.backend, stalled.setting))
 }
 
-/// Where ebpf with all that was asked for is less than `floor` times as fast as udp, or was not compared with it in every
-/// repeat, if anywhere.
-pub fn below(report: &Report, floor: f64, repeats: usize) -> Option<String> {
+/// Returns an error message if, for some setting, the throughput ratio ebpf / udp is below `floor` or a
+/// repeat lacks its pair of runs.
+pub fn check_speedup(report: &Report, floor: f64, repeats: usize) -> Option<String> {
     let ebpf = BackendChoice::Ebpf.as_str();
     distinct(report.runs.iter().map(|run| run.setting)).into_iter().find_map(|setting| {
         let mut compared = report.summary.iter().filter(|s| s.setting == setting);
@@ -53,33 +53,33 @@ mod tests {
     use crate::lab::report::tests::{host, run};
 
     #[test]
-    fn a_ratio_below_the_floor_is_a_failure() {
+    fn ratio_below_floor_fails() {
         let report = Report::new(host(), vec![run("udp", 0, 100.0), run("ebpf", 0, 150.0)]);
-        assert_eq!(below(&report, 1.5, 1), None);
-        assert!(below(&report, 1.6, 1).unwrap().contains("1.5 times"));
+        assert_eq!(check_speedup(&report, 1.5, 1), None);
+        assert!(check_speedup(&report, 1.6, 1).unwrap().contains("1.5 times"));
     }
 
     #[test]
-    fn every_setting_takes_all_its_pairs() {
+    fn missing_pair_fails() {
         let mut runs = vec![run("udp", 0, 100.0), run("ebpf", 0, 150.0), run("udp", 1, 100.0)];
-        let said = |runs: &[_]| below(&Report::new(host(), runs.to_vec()), 1.0, 2);
-        assert!(said(&runs).unwrap().contains("1 of 2 pairs"));
+        let check = |runs: &[_]| check_speedup(&Report::new(host(), runs.to_vec()), 1.0, 2);
+        assert!(check(&runs).unwrap().contains("1 of 2 pairs"));
         runs.push(run("ebpf", 1, 150.0));
-        assert_eq!(said(&runs), None);
-        let mut alone = run("ebpf", 0, 150.0);
-        alone.setting.clients = 1;
-        runs.push(alone);
-        let text = said(&runs).unwrap();
+        assert_eq!(check(&runs), None);
+        let mut unpaired = run("ebpf", 0, 150.0);
+        unpaired.setting.clients = 1;
+        runs.push(unpaired);
+        let text = check(&runs).unwrap();
         assert!(text.contains("0 of 2 pairs") && text.contains("1 client,"), "{text}");
     }
 
     #[test]
-    fn a_run_that_answers_nothing_is_a_failure() {
+    fn run_without_responses_fails() {
         let mut runs = vec![run("udp", 0, 100.0), run("ebpf", 0, 0.0)];
-        let said = |runs: &[_]| fault(&Report::new(host(), runs.to_vec()), 500);
-        assert!(said(&runs).unwrap().contains("ebpf completed no request"));
-        assert_eq!(said(&runs[..1]), None);
+        let check = |runs: &[_]| failure(&Report::new(host(), runs.to_vec()), 500);
+        assert!(check(&runs).unwrap().contains("ebpf completed no request"));
+        assert_eq!(check(&runs[..1]), None);
         runs[0].errors = 3;
-        assert!(said(&runs).unwrap().contains("3 of 500 responses"));
+        assert!(check(&runs).unwrap().contains("3 of 500 responses"));
     }
 }

@@ -1,4 +1,4 @@
-//! Where a group's files are.
+//! The directory that holds a local cluster's files.
 
 use std::fs::File;
 use std::io;
@@ -10,17 +10,17 @@ use tempfile::TempDir;
 
 use super::ClusterError;
 
-/// A directory that goes with the cluster, or one that stays.
+/// A temporary directory, or a persistent one that the user named.
 #[derive(Debug)]
 pub(super) enum Dir {
     Temporary(TempDir),
-    Given(Claim),
+    Persistent(LockedDir),
 }
 
 impl Dir {
     pub fn new(given: Option<&Path>) -> Result<Self, ClusterError> {
         match given {
-            Some(path) => Claim::new(path).map(Self::Given),
+            Some(path) => LockedDir::new(path).map(Self::Persistent),
             None => {
                 let dir = tempfile::Builder::new().prefix("paxos-demo-").tempdir();
                 dir.map(Self::Temporary).map_err(ClusterError::system("create a temporary directory"))
@@ -31,19 +31,19 @@ impl Dir {
     pub fn path(&self) -> &Path {
         match self {
             Self::Temporary(dir) => dir.path(),
-            Self::Given(claim) => &claim.path,
+            Self::Persistent(locked) => &locked.path,
         }
     }
 }
 
-/// A directory that no other cluster uses meanwhile: its cluster.toml is read whenever a replica starts again.
+/// A directory that is locked against other clusters, which would overwrite the cluster.toml that restarting replicas read.
 #[derive(Debug)]
-pub(super) struct Claim {
+pub(super) struct LockedDir {
     path: PathBuf,
     handle: File,
 }
 
-impl Claim {
+impl LockedDir {
     fn new(path: &Path) -> Result<Self, ClusterError> {
         let failed = |action: &str| ClusterError::system(format!("{action} {}", path.display()));
         if path.exists() && !path.is_dir() {
@@ -63,9 +63,9 @@ impl Claim {
     }
 }
 
-impl Drop for Claim {
+impl Drop for LockedDir {
     fn drop(&mut self) {
-        // Closing is not enough while a child that was just forked has the descriptor, too.
+        // Closing does not release the lock while a newly forked child shares the descriptor.
         let _ = flock(&self.handle, FlockOperation::Unlock);
     }
 }

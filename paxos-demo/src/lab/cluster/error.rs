@@ -1,4 +1,4 @@
-//! Why a group does not run.
+//! The error type of local clusters.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,63 +10,63 @@ use crate::cli::privileges::PrivilegeError;
 use electrode_replica::node::config::ConfigError;
 use electrode_replica::node::key_file::KeyFileError;
 
-/// Why a group does not run.
+/// An error while starting or running a local cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// The virtual hosts cannot be made, and the backend needs them.
+    /// The backend needs virtual hosts, which cannot be created.
     #[error("the {backend} backend needs a network namespace for each replica: {source}")]
     Fabric {
-        /// The backend that was asked for.
+        /// The requested backend.
         backend: BackendChoice,
-        /// Why they cannot be made.
+        /// The cause.
         source: FabricError,
     },
     /// A namespace cannot be used.
     #[error(transparent)]
     Netns(#[from] FabricError),
-    /// A port is taken.
+    /// A port is in use.
     #[error("port {port} on 127.0.0.1 is in use: {source}; choose another with --resp-port")]
     PortTaken {
         /// The port.
         port: u16,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// No key file can be made.
+    /// The key file cannot be created or read.
     #[error(transparent)]
     KeyFile(#[from] KeyFileError),
-    /// The replicas cannot run as the user that they should.
+    /// The replicas cannot run as the requested user.
     #[error(transparent)]
     Privileges(#[from] PrivilegeError),
-    /// The configuration cannot be written, or is wrong.
+    /// The configuration is invalid or cannot be written.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// Native XDP cannot be had on the virtual hosts.
+    /// Native XDP is unavailable on the virtual hosts.
     #[error("--hook xdp: {0}")]
     XdpPorts(String),
-    /// A replica did not start or ended.
+    /// A replica exited.
     #[error("replica {id} exited with {status}; its log:\n{log}")]
     Died {
-        /// Its index.
+        /// The replica's index.
         id: usize,
-        /// How it ended.
+        /// The exit status.
         status: std::process::ExitStatus,
-        /// The end of its log.
+        /// The last lines of its output.
         log: String,
     },
-    /// The group does not serve.
+    /// The group did not become ready.
     #[error("the group is not ready after {waited_s} s: {state}. Log of replica {silent}:\n{log}")]
     NotReady {
-        /// How long it was waited for.
+        /// The time waited, in seconds.
         waited_s: u64,
-        /// What each replica says.
+        /// The role and view of each replica.
         state: String,
         /// The first replica that is not ready.
         silent: usize,
-        /// The end of its log.
+        /// The last lines of that replica's output.
         log: String,
     },
-    /// Another group lives there.
+    /// Another cluster uses the directory.
     #[error(
         "{} is in use by another `paxos-demo cluster`: stop that one first, or choose another --data-dir",
         dir.display()
@@ -75,7 +75,7 @@ pub enum ClusterError {
         /// The directory.
         dir: PathBuf,
     },
-    /// No `cluster` answers for the directory.
+    /// No `cluster` is running in the directory.
     #[error(
         "no `paxos-demo cluster` is running in {}: {source}. Start one with `paxos-demo cluster --data-dir \
          DIR`; restart independently started replicas one at a time with `paxos-demo stop`", dir.display()
@@ -83,32 +83,32 @@ pub enum ClusterError {
     NoCluster {
         /// The directory.
         dir: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A rolling restart came to its end before its time.
+    /// A rolling restart was aborted.
     #[error("not all replicas were restarted: {0}. The group keeps running; fix the cause and retry")]
     NotRestarted(String),
-    /// Nobody may leave.
+    /// It is not safe to stop any replica.
     #[error("it is not safe to stop a replica, because {0}")]
     Needed(String),
-    /// A replica does not come back.
+    /// A replica exits after every restart.
     #[error("replica {id} exits repeatedly; its log:\n{log}\n")]
     KeepsEnding {
-        /// Its index.
+        /// The replica's index.
         id: usize,
-        /// The end of its log.
+        /// The last lines of its output.
         log: String,
     },
-    /// The user does not want it any more.
+    /// The user requested a stop.
     #[error("interrupted")]
     Interrupted,
-    /// The system refused something.
+    /// A system call failed.
     #[error("cannot {action}: {source}")]
     System {
-        /// What was tried.
+        /// The operation.
         action: String,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }

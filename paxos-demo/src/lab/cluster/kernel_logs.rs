@@ -1,37 +1,37 @@
-//! Where the kernel's part of the replicas' logs outlives them, with durability `process`.
+//! The BPF file system that holds the replicas' pinned logs with durability `process`.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use electrode::fabric::BpfFs;
-use electrode::kept;
+use electrode::pinned_log;
 use electrode_replica::node::config::Durability;
 use electrode_replica::storage::KernelLog;
 
 use super::{Cluster, ClusterError, Spec};
 
-/// For a replica to read its directory.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long a replica may take to load its data directory.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A place that outlives this process, too, if there is one and the directories stay.
+/// The location of the pinned logs.
 #[derive(Debug)]
 pub(super) enum KernelLogs {
-    /// The machine's, or none is needed.
+    /// The host's BPF file system. Also used if no log is pinned.
     Shared,
-    /// One that ends with this process and its children.
-    Own(BpfFs),
+    /// A private mount, which disappears with this process and its children.
+    Private(BpfFs),
 }
 
 impl KernelLogs {
     pub(super) fn prepare(spec: &Spec) -> Result<Self, ClusterError> {
-        // Logs outlive this process only where their directories do. Another user can hardly write to the machine's.
-        let may_share = kept::has_place() && spec.user.is_none();
+        // Logs must outlive this process only if the data directories do. Other users usually cannot write to the host's mount.
+        let may_share = pinned_log::is_bpffs_mounted() && spec.user.is_none();
         if spec.durability != Durability::Process || (may_share && spec.data_dir.is_some()) {
             return Ok(Self::Shared);
         }
         match BpfFs::new() {
-            Ok(own) => Ok(Self::Own(own)),
-            // Over sockets none is needed.
+            Ok(mount) => Ok(Self::Private(mount)),
+            // Without privileges, the replicas use the UDP backend and pin nothing.
             Err(error) if may_share || error.kind() == std::io::ErrorKind::PermissionDenied => {
                 Ok(Self::Shared)
             }
@@ -41,14 +41,14 @@ impl KernelLogs {
 
     pub(super) fn path(&self) -> PathBuf {
         match self {
-            Self::Shared => kept::DIR.into(),
-            Self::Own(own) => own.path(),
+            Self::Shared => pinned_log::DIR.into(),
+            Self::Private(mount) => mount.path(),
         }
     }
 
-    /// Removes what the replica in `dir` left, which will not start again.
-    pub(super) fn forget(&self, dir: &Path) {
-        // An own file system takes all with it in the end.
+    /// Removes the pinned log of the replica in `dir`, which will not start again.
+    pub(super) fn remove(&self, dir: &Path) {
+        // A private mount is removed as a whole later.
         if let (Err(error), Self::Shared) = (KernelLog::forget(dir, &self.path()), self) {
             eprintln!("warning: {error}; `elecctl detach --kept-logs` removes it");
         }
@@ -56,21 +56,22 @@ impl KernelLogs {
 }
 
 impl Cluster {
-    /// Where the kernel's logs end with this process and the directories stay, dead replicas are started once more: they take theirs.
-    pub(super) fn revive_for_kernel_logs(&mut self) -> Result<(), ClusterError> {
-        if !matches!(self.kernel_logs, KernelLogs::Own(_))
+    /// Restarts crashed replicas so that they save their pinned logs, if the mount is about to disappear but
+    /// the data directories stay.
+    pub(super) fn save_pinned_logs(&mut self) -> Result<(), ClusterError> {
+        if !matches!(self.kernel_logs, KernelLogs::Private(_))
             || self.spec.data_dir.is_none()
-            || !self.settings.is_kept()
+            || !self.settings.is_committed()
         {
             return Ok(());
         }
         let dead: Vec<usize> = (0..self.spec.replicas).filter(|id| self.has_ended(*id)).collect();
         dead.iter().try_for_each(|id| self.spawn(*id))?;
-        let since = Instant::now();
+        let started = Instant::now();
         for id in dead {
             while self.statuses(Duration::from_millis(50))?[id].is_none()
                 && !self.has_ended(id)
-                && since.elapsed() < PATIENCE
+                && started.elapsed() < START_TIMEOUT
             {}
         }
         Ok(())

@@ -9,26 +9,25 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long a child may take to end by itself once it was asked to.
+/// How long a signalled child may take to exit before it is killed.
 const GRACE: Duration = Duration::from_millis(1500);
 /// How much of a dead child's log an error shows.
 const TAIL_BYTES: u64 = 2000;
 
-/// A child has all that this process has open, until it runs its own program. So nothing is started while ports are tried out, which
-/// have to be free at once.
-static STARTING: Mutex<()> = Mutex::new(());
+/// A forked child holds this process's sockets until it calls exec. Spawning must therefore not overlap with
+/// port probing, or a probed port would stay bound.
+static SPAWN_LOCK: Mutex<()> = Mutex::new(());
 
-/// While this is held no child begins.
-pub(super) fn none_starts() -> MutexGuard<'static, ()> {
-    STARTING.lock().unwrap_or_else(PoisonError::into_inner)
+pub(super) fn lock_spawning() -> MutexGuard<'static, ()> {
+    SPAWN_LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The log, to append to. Where others may write, what they put there in its name is neither followed nor waited for.
+/// Opens the log for appending. Refuses links and FIFOs, which another user could have placed in a shared directory.
 fn log_file(path: &Path) -> io::Result<File> {
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let file = File::options().create(true).append(true).custom_flags(flags).open(path)?;
-    let found = file.metadata()?;
-    if found.is_file() && found.nlink() == 1 {
+    let metadata = file.metadata()?;
+    if metadata.is_file() && metadata.nlink() == 1 {
         Ok(file)
     } else {
         Err(io::Error::new(
@@ -38,7 +37,7 @@ fn log_file(path: &Path) -> io::Result<File> {
     }
 }
 
-/// A running child. Dropping it ends and reaps it, by its process id.
+/// A running child. Dropping it terminates and reaps the process.
 #[derive(Debug)]
 pub struct ReplicaProcess {
     child: Child,
@@ -55,60 +54,60 @@ impl ReplicaProcess {
         let output = log_file(log)?;
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).process_group(0);
         let parent = std::process::id();
-        let tie = move || die_with_parent(parent);
+        let set_death_signal = move || die_with_parent(parent);
         // SAFETY: between fork and exec only prctl and getppid are called, both async-signal-safe, and nothing
         // allocates.
-        unsafe { command.pre_exec(tie) };
-        let _one_at_a_time = none_starts();
+        unsafe { command.pre_exec(set_death_signal) };
+        let _spawn_guard = lock_spawning();
         Ok(Self { child: command.spawn()?, log: log.to_owned() })
     }
 
-    /// Process id.
+    /// Returns the process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// How it ended, if it did. Does not block.
+    /// Returns the exit status if the child has exited. Does not block.
     pub fn exited(&mut self) -> io::Result<Option<ExitStatus>> {
         self.child.try_wait()
     }
 
-    /// The end of what it wrote, for an error message.
+    /// Returns the last lines of the child's output, for an error message.
     pub fn log_tail(&self) -> String {
-        last_words(&self.log)
+        read_log_tail(&self.log)
     }
 
-    /// Asks it to end at once, since the others end as well (SIGINT). `ReplicaProcess::reap` waits for it.
+    /// Requests an immediate stop (SIGINT), without waiting.
     pub fn terminate(&self) {
         self.signal(libc::SIGINT);
     }
 
-    /// Asks it to leave a group that goes on (SIGTERM).
-    pub fn dismiss(&self) {
+    /// Requests a graceful stop (SIGTERM), without waiting.
+    pub fn request_graceful_stop(&self) {
         self.signal(libc::SIGTERM);
     }
 
-    /// Has it leave a group that goes on, and waits for its end; after `patience` it is killed.
-    pub fn leave(&mut self, patience: Duration) {
-        self.dismiss();
-        self.reap(Instant::now() + patience);
+    /// Stops the child gracefully, and kills it after `timeout`.
+    pub fn leave(&mut self, timeout: Duration) {
+        self.request_graceful_stop();
+        self.reap(Instant::now() + timeout);
     }
 
     fn signal(&self, signal: libc::c_int) {
         if let Ok(pid) = libc::pid_t::try_from(self.child.id()) {
-            // SAFETY: takes numbers only. The child has not been reaped, so the id is still its own; if it was
-            // reaped, `exited` was called and dropped processes are not terminated twice by anyone.
+            // SAFETY: kill takes no pointers. Callers signal only a child that has not been reaped, so the
+            // PID has not been reused.
             unsafe { libc::kill(pid, signal) };
         }
     }
 
-    /// Ends it at once, as a crash would.
+    /// Kills and reaps the child, to simulate a crash.
     pub fn kill(&mut self) -> io::Result<()> {
         self.child.kill()?;
         self.child.wait().map(drop)
     }
 
-    /// Waits for its end until `deadline`, then kills it.
+    /// Waits for the child to exit until `deadline`, then kills it.
     fn reap(&mut self, deadline: Instant) {
         while Instant::now() < deadline {
             match self.child.try_wait() {
@@ -129,7 +128,7 @@ impl Drop for ReplicaProcess {
     }
 }
 
-/// Ends several children together: all are asked first, so that the wait is that of the slowest.
+/// Terminates several children concurrently.
 pub fn end_all<'a>(processes: impl Iterator<Item = &'a mut ReplicaProcess>) {
     let mut running: Vec<_> = processes.filter_map(|p| p.exited().ok()?.is_none().then_some(p)).collect();
     running.iter().for_each(|process| process.terminate());
@@ -151,8 +150,7 @@ fn die_with_parent(parent: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// The end of a log.
-pub(super) fn last_words(log: &Path) -> String {
+pub(super) fn read_log_tail(log: &Path) -> String {
     tail(log).unwrap_or_else(|error| format!("(no log: {error})"))
 }
 
@@ -182,21 +180,22 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_else_put_there_is_no_log() {
+    fn log_refuses_links_and_fifos() {
         let dir = tempfile::tempdir().unwrap();
-        let [file, link, twin, fifo] = ["file", "link", "twin", "fifo"].map(|name| dir.path().join(name));
+        let [file, link, hard_link, fifo] =
+            ["file", "link", "twin", "fifo"].map(|name| dir.path().join(name));
         drop(log_file(&file).unwrap());
         log_file(&file).expect("the log of an earlier start");
         std::os::unix::fs::symlink(&file, &link).unwrap();
         assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
         log_file(&link).expect_err("a link");
         log_file(&fifo).expect_err("a pipe that nobody reads");
-        std::fs::hard_link(&file, &twin).unwrap();
-        log_file(&file).expect_err("another name");
+        std::fs::hard_link(&file, &hard_link).unwrap();
+        log_file(&file).expect_err("a hard link");
     }
 
     #[test]
-    fn a_dropped_child_is_gone_and_reaped() {
+    fn dropped_child_is_reaped() {
         let dir = tempfile::tempdir().unwrap();
         let child = sh("exec sleep 600", &dir.path().join("log"));
         let pid = child.pid();
@@ -206,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_that_ignores_the_request_is_killed() {
+    fn child_ignoring_sigint_is_killed() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("log");
         let mut child = sh("trap '' INT; echo ready; while :; do sleep 0.05; done", &log);
@@ -220,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_dead_child_said_is_kept() {
+    fn output_of_exited_child_is_kept() {
         let dir = tempfile::tempdir().unwrap();
         let mut child = sh("echo out; echo because >&2; exit 3", &dir.path().join("log"));
         let status = loop {
@@ -234,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_dies_with_the_thread_that_started_it() {
+    fn child_dies_with_spawning_thread() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("log");
         let mut child = std::thread::spawn(move || sh("exec sleep 600", &log)).join().unwrap();

@@ -1,23 +1,24 @@
-//! Which file replicas run.
+//! Locates the executable that replicas run.
 
 use std::env;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// This program, by the name that it was called by: a link may lead to a newer one when a replica is restarted.
-pub(super) fn own() -> io::Result<PathBuf> {
+/// Returns the path by which this program was invoked. Symlinks are kept, because one may point to a newer
+/// release when a replica restarts.
+pub(super) fn current() -> io::Result<PathBuf> {
     let running = env::current_exe()?;
-    let called = env::args_os().next().and_then(|name| find(Path::new(&name), &running));
-    Ok(called.unwrap_or(running))
+    let invoked = env::args_os().next().and_then(|name| find(Path::new(&name), &running));
+    Ok(invoked.unwrap_or(running))
 }
 
-/// The path by which a shell finds `program` under this name, if it does.
+/// Resolves `name` as a shell would, if the result is `program`.
 fn find(name: &Path, program: &Path) -> Option<PathBuf> {
-    let leads_there = |path: &PathBuf| path.canonicalize().is_ok_and(|end| end == program);
+    let is_program = |path: &PathBuf| path.canonicalize().is_ok_and(|target| target == program);
     if name.components().count() > 1 {
-        return std::path::absolute(name).ok().filter(leads_there);
+        return std::path::absolute(name).ok().filter(is_program);
     }
-    env::split_paths(&env::var_os("PATH")?).map(|dir| dir.join(name)).find(leads_there)
+    env::split_paths(&env::var_os("PATH")?).map(|dir| dir.join(name)).find(is_program)
 }
 
 #[cfg(test)]
@@ -25,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_is_kept_and_a_strangers_name_is_not() {
+    fn symlink_is_kept_and_other_files_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path().canonicalize().unwrap();
         let (program, link, other) = (dir.join("1.0"), dir.join("current"), dir.join("other"));
@@ -38,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_the_path_is_found() {
+    fn program_is_found_in_path() {
         let shell = Path::new("sh");
         let path = env::var_os("PATH").unwrap();
         let found = env::split_paths(&path).map(|dir| dir.join(shell)).find(|path| path.exists()).unwrap();

@@ -1,4 +1,4 @@
-//! The ready file: how scripts find the replicas of a cluster that `paxos-demo cluster` keeps up.
+//! The ready file, through which scripts find the replicas of a running `paxos-demo cluster`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Contents of the ready file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadyFile {
-    /// 1.
+    /// The format version, 1.
     pub schema: u32,
     /// All replicas, ordered by id.
     pub replicas: Vec<ReadyReplica>,
@@ -23,9 +23,9 @@ pub struct ReadyFile {
 pub struct ReadyReplica {
     /// Index in the group.
     pub id: usize,
-    /// Where it serves Redis clients.
+    /// The address for Redis clients.
     pub resp: String,
-    /// Process id; null while it is dead or not serving yet.
+    /// The process ID, or null while the replica is down or not ready.
     pub pid: Option<u32>,
     /// Its network namespace, for `nsenter --net=`.
     pub netns: PathBuf,
@@ -33,7 +33,7 @@ pub struct ReadyReplica {
     pub interface: String,
 }
 
-/// A ready file on disk; dropping it removes the file, for nobody serves any more.
+/// A ready file on disk, which is removed on drop.
 #[derive(Debug)]
 pub struct ReadyGuard {
     path: PathBuf,
@@ -41,12 +41,12 @@ pub struct ReadyGuard {
 }
 
 impl ReadyGuard {
-    /// Nothing is written yet.
+    /// Creates the guard without writing the file.
     pub fn new(path: PathBuf) -> Self {
         Self { path, last: None }
     }
 
-    /// Writes the file if its contents changed; a reader sees either the old or the new one, whole.
+    /// Atomically rewrites the file if its contents changed.
     pub fn update(&mut self, contents: ReadyFile) -> io::Result<()> {
         if self.last.as_ref() == Some(&contents) {
             return Ok(());
@@ -65,8 +65,8 @@ impl Drop for ReadyGuard {
     }
 }
 
-/// Replaces a file by renaming a complete one over it. The other file is made beside it, since a rename
-/// works within one file system only.
+/// Replaces a file by renaming a temporary one over it. Both are in the same directory, because a rename
+/// cannot cross file systems.
 pub fn write_atomically(path: &Path, text: &str) -> io::Result<()> {
     let directory = match path.parent() {
         Some(directory) if !directory.as_os_str().is_empty() => directory,
@@ -75,7 +75,7 @@ pub fn write_atomically(path: &Path, text: &str) -> io::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(directory)?;
     io::Write::write_all(&mut file, text.as_bytes())?;
     io::Write::write_all(&mut file, b"\n")?;
-    // Others may read it: it holds no secret, and the test that waits for it may run as somebody else.
+    // The file holds no secret, and its reader may run as another user.
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o644);
     file.as_file().set_permissions(mode)?;
     file.persist(path).map_err(|error| error.error)?;
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_is_whole_at_any_moment_and_gone_in_the_end() {
+    fn updates_are_atomic_and_drop_removes_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("ready.json");
         let mut guard = ReadyGuard::new(path.clone());
@@ -112,8 +112,8 @@ mod tests {
             let reader = scope.spawn(|| {
                 let mut reads = 0;
                 while !stop.load(std::sync::atomic::Ordering::Relaxed) || reads == 0 {
-                    let text = std::fs::read_to_string(&path).expect("always there");
-                    let read: ReadyFile = serde_json::from_str(&text).expect("always whole");
+                    let text = std::fs::read_to_string(&path).expect("the file always exists");
+                    let read: ReadyFile = serde_json::from_str(&text).expect("the file is always complete");
                     assert_eq!(read.schema, 1);
                     reads += 1;
                 }
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_missing_is_an_error() {
+    fn missing_directory_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
         let mut guard = ReadyGuard::new(dir.path().join("no/ready.json"));
         assert!(guard.update(contents(None)).is_err());

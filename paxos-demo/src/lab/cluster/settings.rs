@@ -1,4 +1,4 @@
-//! What a start writes beside the replicas' directories: cluster.toml, which people edit, and where its addresses are.
+//! Writes cluster.toml and network.json when a cluster starts, and rolls them back if the start fails.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,52 +11,50 @@ use crate::cli::network::{self, Network};
 use electrode_replica::node::config::ClusterConfig;
 use electrode_replica::storage::STATE_FILE;
 
-/// The group's configuration, in its directory.
-pub(super) const CONFIG: &str = "cluster.toml";
+pub(super) const CONFIG_FILE: &str = "cluster.toml";
 
-/// The configuration that an earlier start left in a directory, with what was changed in it since.
-pub(super) fn earlier(dir: &Path) -> Result<Option<ClusterConfig>, ClusterError> {
-    let path = dir.join(CONFIG);
+/// Loads the configuration of a previous cluster in `dir`, including the user's edits.
+pub(super) fn load_previous(dir: &Path) -> Result<Option<ClusterConfig>, ClusterError> {
+    let path = dir.join(CONFIG_FILE);
     Ok(if path.exists() { Some(ClusterConfig::load(&path)?) } else { None })
 }
 
-/// Files of a start that may yet fail. Dropped before [`Settings::keep`], they are again as they were before it.
+/// The files written for a start. Dropping this before [`Settings::commit`] restores their previous contents.
 #[derive(Debug)]
 pub(super) struct Settings {
-    before: Vec<(PathBuf, Option<Vec<u8>>)>,
-    /// An earlier cluster.toml was replaced.
+    previous: Vec<(PathBuf, Option<Vec<u8>>)>,
+    /// Whether an existing cluster.toml was replaced.
     pub replaced: bool,
 }
 
 impl Settings {
-    /// Writes the configuration, unless what is there means the same.
+    /// Writes the files. An equivalent cluster.toml is left untouched.
     pub fn write(dir: &Path, config: &ClusterConfig, fabric: Option<&Fabric>) -> Result<Self, ClusterError> {
-        let path = dir.join(CONFIG);
+        let path = dir.join(CONFIG_FILE);
         let files = [path.clone(), dir.join(network::NAME)];
-        let before = files.map(|path| (path.clone(), fs::read(path).ok())).into();
-        let mut settings = Self { before, replaced: false };
+        let previous = files.map(|path| (path.clone(), fs::read(path).ok())).into();
+        let mut settings = Self { previous, replaced: false };
         let mut loaded = config.clone();
         loaded.key_file = loaded.key_file.map(|file| dir.join(file));
         if ClusterConfig::load(&path).ok() != Some(loaded) {
             config.save(&path)?;
-            settings.replaced = settings.before[0].1.is_some();
+            settings.replaced = settings.previous[0].1.is_some();
         }
         record_network(dir, config, fabric)?;
         Ok(settings)
     }
 
-    /// Whether the group has run with them.
-    pub fn is_kept(&self) -> bool {
-        self.before.is_empty()
+    pub fn is_committed(&self) -> bool {
+        self.previous.is_empty()
     }
 
-    /// The group runs with them.
-    pub fn keep(&mut self) {
-        self.before.clear();
+    /// Makes the new files permanent, once the group runs.
+    pub fn commit(&mut self) {
+        self.previous.clear();
     }
 }
 
-/// Whether a replica has begun beside this file.
+/// Returns whether a replica has stored state in the directory of `file`.
 fn has_state(file: &Path) -> bool {
     let entries = file.parent().and_then(|dir| fs::read_dir(dir).ok());
     entries.is_some_and(|entries| entries.flatten().any(|entry| entry.path().join(STATE_FILE).exists()))
@@ -64,11 +62,11 @@ fn has_state(file: &Path) -> bool {
 
 impl Drop for Settings {
     fn drop(&mut self) {
-        for (path, before) in &self.before {
-            let restored = match before {
+        for (path, previous) in &self.previous {
+            let restored = match previous {
                 Some(bytes) if fs::read(path).is_ok_and(|now| now == *bytes) => Ok(()),
                 Some(bytes) => fs::write(path, bytes),
-                // What replicas have written by now belongs to it.
+                // Keep a new file if stored state already depends on it.
                 None if path.exists() && !has_state(path) => fs::remove_file(path),
                 None => Ok(()),
             };
@@ -79,7 +77,7 @@ impl Drop for Settings {
     }
 }
 
-/// Writes down where the group of `config` lives; no more than that it is no such group, if it has no hosts of its own.
+/// Writes network.json, or removes it if the group has no virtual hosts.
 fn record_network(dir: &Path, config: &ClusterConfig, fabric: Option<&Fabric>) -> Result<(), ClusterError> {
     let path = dir.join(network::NAME);
     let failed = ClusterError::system(format!("write {}", path.display()));

@@ -1,4 +1,4 @@
-//! What a group on this machine is to be.
+//! The parameters of a local cluster.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,30 +11,30 @@ use electrode_replica::node::config::{
     Batching, Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT, OffloadChoice, Timeouts,
 };
 
-/// What to start.
+/// The parameters of a local cluster.
 #[derive(Clone, Debug)]
 pub struct Spec {
-    /// Members of the group.
+    /// The number of members.
     pub replicas: usize,
-    /// So many of them, the last ones, have no vote.
+    /// The number of learners, which are the last members.
     pub observers: usize,
-    /// How packets are sent and handled.
+    /// The network backend.
     pub backend: BackendChoice,
     /// Where the ingress programs are attached.
     pub hook: HookChoice,
     /// How programs are attached at TC.
     pub tc: TcChoice,
-    /// Which jobs go to the kernel.
+    /// The enabled offloads.
     pub offloads: OffloadChoice,
-    /// What an acknowledgement promises.
+    /// The durability mode.
     pub durability: Durability,
     /// How the leader fills a Prepare.
     pub batching: Batching,
-    /// Reads need no round while their leader is sure of its place.
+    /// Whether the leader serves reads under a lease.
     pub read_leases: bool,
-    /// A leader's kernel answers reads again.
+    /// Whether the kernel read cache is enabled.
     pub kernel_reads: bool,
-    /// Followers answer reads.
+    /// Whether followers serve reads.
     pub follower_reads: bool,
     /// Threads that send a leader's Prepares.
     pub leader_threads: u8,
@@ -42,28 +42,28 @@ pub struct Spec {
     pub timeouts: Timeouts,
     /// Slots of a replica's log.
     pub log_slots: u32,
-    /// Of the virtual network, and of the group.
+    /// The MTU of the virtual network and of the group.
     pub mtu: u32,
-    /// The members have keys: a key file is made in the directory, unless there is one.
+    /// Whether members authenticate messages. A key file is created if none exists.
     pub authenticated: bool,
     /// Replica i serves Redis clients on this port plus i; not at all if absent.
     pub resp_port: Option<u16>,
     /// Where state and logs are kept; a temporary directory if absent.
     pub data_dir: Option<PathBuf>,
-    /// Who the replicas run as, and own their directories; whoever runs this process if absent.
+    /// The user that runs the replicas and owns their directories. Defaults to the current user.
     pub user: Option<String>,
-    /// Which addresses the replicas have.
+    /// The IP address family.
     pub family: Family,
-    /// Where the replicas live beside other groups; on virtual hosts of their own if absent.
+    /// The placement on shared virtual hosts. By default, the group gets its own hosts.
     pub site: Option<Site>,
-    /// Stay on the loopback address even where virtual hosts can be made.
+    /// Whether to use loopback even if virtual hosts are available.
     pub loopback: bool,
     /// The program to start as `PROGRAM replica ...`.
     pub program: PathBuf,
 }
 
 impl Spec {
-    /// A group of so many members with defaults for everything else, run by this very program.
+    /// Returns the defaults for a group of `replicas` members that run the current executable.
     pub fn new(replicas: usize) -> io::Result<Self> {
         Ok(Self {
             replicas,
@@ -88,23 +88,23 @@ impl Spec {
             family: Family::default(),
             site: None,
             loopback: false,
-            program: program::own()?,
+            program: program::current()?,
         })
     }
 
-    /// The virtual host in which replica `id` lives.
+    /// Returns the index of the virtual host of replica `id`.
     pub(super) fn host_of(&self, id: usize) -> usize {
         self.site.as_ref().map_or(id, |site| (id + site.turn) % self.replicas)
     }
 
-    /// Number of the group among those that share its hosts, from 0.
-    pub(super) fn number(&self) -> u16 {
+    /// Returns the index of the group among those that share its hosts.
+    pub(super) fn group_index(&self) -> u16 {
         self.site.as_ref().map_or(0, |site| site.number)
     }
 
-    /// A group of so many members that runs as asked for on the command line.
-    pub fn of(replicas: usize, asked: &GroupArgs) -> io::Result<Self> {
-        let GroupArgs { backend, fast_path: FastPathArgs { offloads, hook }, durability } = *asked;
+    /// Like [`Spec::new`], with the options from the command line.
+    pub fn of(replicas: usize, args: &GroupArgs) -> io::Result<Self> {
+        let GroupArgs { backend, fast_path: FastPathArgs { offloads, hook }, durability } = *args;
         Ok(Self { backend, hook, offloads, durability, ..Self::new(replicas)? })
     }
 }

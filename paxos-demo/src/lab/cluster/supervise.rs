@@ -1,4 +1,4 @@
-//! `paxos-demo cluster`: keeps a group up until it is told to stop.
+//! The `cluster` command: supervises a local group until it is interrupted.
 
 mod request;
 mod rolling;
@@ -10,28 +10,27 @@ use std::time::{Duration, Instant};
 use self::request::Requests;
 use super::process::ReplicaProcess;
 use super::ready::{ReadyFile, ReadyGuard, ReadyReplica};
-use super::{Cluster, ClusterError, Spec, describe, serves, settings};
+use super::{Cluster, ClusterError, Spec, describe, is_ready, settings};
 use crate::cli::stop::Stop;
 use crate::cli::testbed::Testbed;
 use crate::cli::{BackendChoice, ClusterArgs};
 
-/// A replica that dies again and again before it serves is started ever more rarely, down to this.
-const RESTART_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Before a replica that died in the middle of a rolling restart is started again.
-const RESTART_PAUSE: Duration = Duration::from_millis(100);
-/// How often the children are looked after.
-const LOOK: Duration = Duration::from_millis(50);
+/// The maximum backoff for a replica that keeps crashing before it is ready.
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(10);
+/// The restart delay for a replica that crashes during a rolling restart.
+const RESTART_DELAY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A member that is down.
 #[derive(Copy, Clone, Debug)]
 enum Down {
-    /// Not to be started again.
-    ForGood,
-    /// To be started then.
+    /// It will not be restarted.
+    Permanently,
+    /// It will be restarted at this time.
     Until(Instant),
 }
 
-/// Starts a group and keeps it up; returns once it was asked to stop, with everything removed.
+/// Starts and supervises a group. Cleans up and returns when a stop is requested.
 pub fn run(args: ClusterArgs, stop: &Stop) -> Result<(), ClusterError> {
     run_on(args, &Testbed::default(), stop)
 }
@@ -49,12 +48,12 @@ pub(crate) fn run_on(args: ClusterArgs, testbed: &Testbed, stop: &Stop) -> Resul
     spec.program = testbed.program.clone().unwrap_or(spec.program);
 
     if let Some(dir) = &spec.data_dir
-        && let Some(earlier) = settings::earlier(dir)?
+        && let Some(previous) = settings::load_previous(dir)?
     {
-        if earlier.timeouts != spec.timeouts {
-            println!("Using the timeouts from {}.", dir.join(settings::CONFIG).display());
+        if previous.timeouts != spec.timeouts {
+            println!("Using the timeouts from {}.", dir.join(settings::CONFIG_FILE).display());
         }
-        spec.timeouts = earlier.timeouts;
+        spec.timeouts = previous.timeouts;
     }
 
     println!("Starting {} replicas ...", args.replicas);
@@ -69,15 +68,15 @@ pub(crate) fn run_on(args: ClusterArgs, testbed: &Testbed, stop: &Stop) -> Resul
     if testbed.links.is_emulated() {
         println!("{}", testbed.links);
     }
-    greet(&cluster)?;
+    print_banner(&cluster)?;
     let restart_after = args.restart_after_ms.map(Duration::from_millis);
     Supervisor::new(cluster, args.ready_file, restart_after).run(stop)
 }
 
-/// Has the `cluster` that keeps the group in `dir` up restart its replicas; returns once all serve again.
+/// Asks the `cluster` running in `dir` to restart its replicas, and waits until all are ready.
 pub fn rolling_restart(dir: &Path) -> Result<(), ClusterError> {
-    let outcome = request::ask(dir, |progress| {
-        // It goes on if nobody reads this.
+    let outcome = request::request_restart(dir, |progress| {
+        // The restart continues if stdout is closed.
         let _ = writeln!(io::stdout(), "{progress}");
     });
     outcome
@@ -87,8 +86,8 @@ pub fn rolling_restart(dir: &Path) -> Result<(), ClusterError> {
     Ok(())
 }
 
-/// Tells the user what runs and how to reach it.
-fn greet(cluster: &Cluster) -> Result<(), ClusterError> {
+/// Prints the backend and how to connect.
+fn print_banner(cluster: &Cluster) -> Result<(), ClusterError> {
     if let Some(reason) = cluster.loopback_reason() {
         println!("On the loopback address, over kernel UDP: {reason}");
     }
@@ -125,19 +124,19 @@ fn greet(cluster: &Cluster) -> Result<(), ClusterError> {
 }
 
 struct Supervisor {
-    // Both files go before the processes for which they stand.
+    // Field order matters: the ready file and the socket are removed before the replicas stop.
     ready: Option<ReadyGuard>,
     requests: Option<Requests>,
     cluster: Cluster,
     restart_after: Option<Duration>,
     down: Vec<Option<Down>>,
-    /// Started, but not serving yet.
+    /// Whether each replica has been restarted and is not ready yet.
     joining: Vec<bool>,
-    /// How often a replica has died since it last served.
-    deaths: Vec<u32>,
-    /// Asked to end, and to be started again then.
-    leaving: Option<usize>,
-    /// A rolling restart is under way.
+    /// Crashes of each replica since it was last ready.
+    crashes: Vec<u32>,
+    /// The replica that is stopping as part of a rolling restart.
+    stopping: Option<usize>,
+    /// Whether a rolling restart is in progress.
     restarting: bool,
 }
 
@@ -155,18 +154,18 @@ impl Supervisor {
             restart_after,
             down: vec![None; count],
             joining: vec![false; count],
-            deaths: vec![0; count],
-            leaving: None,
+            crashes: vec![0; count],
+            stopping: None,
             restarting: false,
         }
     }
 
     fn run(mut self, stop: &Stop) -> Result<(), ClusterError> {
         self.write_ready_file()?;
-        while !stop.sleep(LOOK) {
-            self.tend()?;
-            self.answer(stop);
-            if self.down.iter().all(|down| matches!(down, Some(Down::ForGood))) {
+        while !stop.sleep(POLL_INTERVAL) {
+            self.poll_replicas()?;
+            self.handle_restart_request(stop);
+            if self.down.iter().all(|down| matches!(down, Some(Down::Permanently))) {
                 return Err(ClusterError::system("continue")(io::Error::other("all replicas have exited")));
             }
         }
@@ -174,15 +173,15 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Notices what has happened to the replicas, and starts those whose time has come.
-    fn tend(&mut self) -> Result<(), ClusterError> {
+    /// Detects replicas that have exited or become ready, and restarts those that are due.
+    fn poll_replicas(&mut self) -> Result<(), ClusterError> {
         for id in 0..self.down.len() {
-            self.look_after(id)?;
+            self.poll_replica(id)?;
         }
-        self.admit()
+        self.poll_readiness()
     }
 
-    fn look_after(&mut self, id: usize) -> Result<(), ClusterError> {
+    fn poll_replica(&mut self, id: usize) -> Result<(), ClusterError> {
         if let Some(Down::Until(when)) = self.down[id]
             && Instant::now() >= when
         {
@@ -191,18 +190,18 @@ impl Supervisor {
                     self.down[id] = None;
                     self.joining[id] = true;
                 }
-                // The others go on: the program may be in the middle of being replaced.
+                // Not fatal: the executable may be in the middle of an update.
                 Err(error) => {
                     eprintln!("{error}");
-                    self.down[id] = Some(self.after_death(id));
+                    self.down[id] = Some(self.schedule_restart(id));
                 }
             }
             return Ok(());
         }
         let Some(process) = &mut self.cluster.replicas[id] else { return Ok(()) };
-        let look = ClusterError::system("poll a child process");
-        let Some(status) = ReplicaProcess::exited(process).map_err(look)? else { return Ok(()) };
-        if self.leaving.take_if(|leaving| *leaving == id).is_some() {
+        let failed = ClusterError::system("poll a child process");
+        let Some(status) = ReplicaProcess::exited(process).map_err(failed)? else { return Ok(()) };
+        if self.stopping.take_if(|stopping| *stopping == id).is_some() {
             self.cluster.replicas[id] = None;
             self.down[id] = Some(Down::Until(Instant::now()));
             return self.write_ready_file();
@@ -210,9 +209,9 @@ impl Supervisor {
         eprintln!("Replica {id} exited with {status}; its log:\n{}", process.log_tail());
         self.cluster.replicas[id] = None;
         self.joining[id] = false;
-        let down = self.after_death(id);
+        let down = self.schedule_restart(id);
         self.down[id] = Some(down);
-        if matches!(down, Down::ForGood) && self.requests.is_some() {
+        if matches!(down, Down::Permanently) && self.requests.is_some() {
             println!(
                 "Replica {id} stays down. To restart it: {} cluster --rolling-restart --data-dir {} (this \
                  also restarts the others, one at a time)",
@@ -223,26 +222,26 @@ impl Supervisor {
         self.write_ready_file()
     }
 
-    fn after_death(&mut self, id: usize) -> Down {
-        let doubled = 1 << self.deaths[id].min(16);
-        self.deaths[id] += 1;
-        // Whoever leaves meanwhile may be waiting for this one.
-        match self.restart_after.or(self.restarting.then_some(RESTART_PAUSE)) {
-            Some(pause) => Down::Until(Instant::now() + pause.max((pause * doubled).min(RESTART_PAUSE_MAX))),
-            None => Down::ForGood,
+    fn schedule_restart(&mut self, id: usize) -> Down {
+        let factor = 1 << self.crashes[id].min(16);
+        self.crashes[id] += 1;
+        // Always restart during a rolling restart, because a stopping replica may be waiting for this one.
+        match self.restart_after.or(self.restarting.then_some(RESTART_DELAY)) {
+            Some(delay) => Down::Until(Instant::now() + delay.max((delay * factor).min(RESTART_DELAY_MAX))),
+            None => Down::Permanently,
         }
     }
 
-    /// Notices that a replica that was started again serves.
-    fn admit(&mut self) -> Result<(), ClusterError> {
+    /// Records which restarted replicas have become ready.
+    fn poll_readiness(&mut self) -> Result<(), ClusterError> {
         if !self.joining.contains(&true) {
             return Ok(());
         }
-        let statuses = self.cluster.statuses(LOOK)?;
+        let statuses = self.cluster.statuses(POLL_INTERVAL)?;
         for (id, status) in statuses.iter().enumerate() {
-            if self.joining[id] && status.as_ref().is_some_and(serves) {
+            if self.joining[id] && status.as_ref().is_some_and(is_ready) {
                 self.joining[id] = false;
-                self.deaths[id] = 0;
+                self.crashes[id] = 0;
                 println!("Replica {id} is ready again ({})", describe(&statuses));
                 self.write_ready_file()?;
             }

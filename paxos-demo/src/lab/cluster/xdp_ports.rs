@@ -1,5 +1,4 @@
-//! Native XDP on virtual hosts: what a member's veth sends from XDP arrives only if the bridge's end of the
-//! cable runs an XDP program too.
+//! Native XDP on virtual hosts. A veth delivers `XDP_TX` packets only if its peer, the bridge port, also runs an XDP program.
 
 use std::fmt;
 
@@ -7,7 +6,7 @@ use electrode::fabric::Fabric;
 
 use crate::cli::HookChoice;
 
-/// The programs at the bridge's ports; dropping it takes them off.
+/// The programs on the bridge ports, which are detached on drop.
 #[derive(Default)]
 pub struct XdpPorts {
     #[cfg(feature = "ebpf")]
@@ -21,7 +20,7 @@ impl fmt::Debug for XdpPorts {
 }
 
 impl XdpPorts {
-    /// Puts a program that passes everything on the ports of the first `members` hosts, if the hook asks for it.
+    /// Attaches a pass-through program to the ports of the first `members` hosts, if `hook` is native XDP.
     #[cfg(feature = "ebpf")]
     pub fn prepare(fabric: &Fabric, members: usize, hook: HookChoice) -> Result<Self, String> {
         if hook != HookChoice::Xdp {
@@ -32,7 +31,7 @@ impl XdpPorts {
         stubs.map(|stubs| Self { _stubs: stubs }).map_err(|e| e.to_string())
     }
 
-    /// Without kernel programs no hook is used.
+    /// Does nothing, because this build has no eBPF support.
     #[cfg(not(feature = "ebpf"))]
     pub fn prepare(_: &Fabric, _: usize, _: HookChoice) -> Result<Self, String> {
         Ok(Self::default())

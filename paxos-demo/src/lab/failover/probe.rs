@@ -1,9 +1,8 @@
-//! Who notices that a group does not serve, and when it does again.
+//! Threads that measure when a group is available.
 //!
-//! Two kinds, since they answer two questions. *Probes* ask how long the group takes: a fresh small write every
-//! millisecond to each replica, none of them sent twice. The *client* asks how long a client waits:
-//! one request after the other, with the retries of the library, as the command line and the Redis front-end
-//! do it.
+//! *Probes* measure the group's downtime: each replica gets a new small write every millisecond, without
+//! retries. The *client* measures the downtime that users see: it sends one request at a time, with the
+//! library's retries.
 
 use std::collections::HashMap;
 use std::io;
@@ -20,10 +19,9 @@ use crate::store::client::Client;
 use crate::store::session::{Group, Session};
 use electrode_replica::wire::message::ReplyStatus;
 
-/// Pause between two probes of a replica: no shorter gap can be told.
-const PROBE_EVERY: Duration = Duration::from_millis(1);
-/// After this a probe is not waited for any more.
-const PROBE_PATIENCE: Duration = Duration::from_millis(100);
+/// The interval between probes to one replica, which is the resolution of the measurement.
+const PROBE_INTERVAL: Duration = Duration::from_millis(1);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 /// Pause of the client between two requests.
 const CLIENT_PAUSE: Duration = Duration::from_millis(1);
 
@@ -31,12 +29,12 @@ const CLIENT_PAUSE: Duration = Duration::from_millis(1);
 #[derive(Copy, Clone, Debug)]
 pub struct Served {
     /// When it was first sent.
-    pub called: Instant,
-    /// When its answer was there.
-    pub answered: Instant,
+    pub sent_at: Instant,
+    /// When the response arrived.
+    pub completed_at: Instant,
 }
 
-/// A thread that asks, and what it was answered. Dropping it ends it.
+/// A thread that sends requests and reports the completed ones. It stops on drop.
 #[derive(Debug)]
 pub struct Prober {
     served: Receiver<Served>,
@@ -45,19 +43,19 @@ pub struct Prober {
 }
 
 impl Prober {
-    /// Probes over a socket that reaches the group.
+    /// Starts sending probes on `socket`.
     pub fn probes(socket: UdpSocket, group: Group) -> io::Result<Self> {
-        socket.set_read_timeout(Some(PROBE_EVERY))?;
+        socket.set_read_timeout(Some(PROBE_INTERVAL))?;
         Self::start("probes", move |served, stop| probe(&socket, &group, served, stop))
     }
 
-    /// A client with retries.
+    /// Starts a client with retries.
     pub fn client(mut client: Client) -> io::Result<Self> {
         Self::start("client", move |served, stop| {
             while !stop.load(Ordering::Relaxed) {
-                let called = Instant::now();
+                let sent_at = Instant::now();
                 if client.put(b"client", b"value").is_ok() {
-                    let _ = served.send(Served { called, answered: Instant::now() });
+                    let _ = served.send(Served { sent_at, completed_at: Instant::now() });
                 }
                 std::thread::sleep(CLIENT_PAUSE);
             }
@@ -75,28 +73,30 @@ impl Prober {
         Ok(Self { served, stop, thread: Some(thread) })
     }
 
-    /// When the first request was answered that was called after `since`: an answer to an earlier one may have
-    /// been on its way already. `None` if there is none for so long.
-    pub fn first_answer(&self, since: Instant, patience: Duration) -> Option<Instant> {
-        let deadline = Instant::now() + patience;
+    /// Returns when the first request sent after `since` completed, or `None` on timeout. Earlier requests do
+    /// not count, because their responses may already have been in flight.
+    pub fn first_response(&self, since: Instant, timeout: Duration) -> Option<Instant> {
+        let deadline = Instant::now() + timeout;
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let served = self.served.recv_timeout(left).ok()?;
-            if served.called > since {
-                return Some(served.answered);
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let served = self.served.recv_timeout(remaining).ok()?;
+            if served.sent_at > since {
+                return Some(served.completed_at);
             }
         }
     }
 
-    /// The longest time without an answer between `since` and now, and the longest that one request took.
+    /// Returns the longest gap between responses and the highest latency, from `since` until now.
     pub fn longest_waits(&self, since: Instant) -> (Duration, Duration) {
-        let (mut last, mut pause, mut wait) = (since, Duration::ZERO, Duration::ZERO);
-        for Served { called, answered } in self.served.try_iter().filter(|served| served.answered > since) {
-            pause = pause.max(answered.saturating_duration_since(last));
-            wait = wait.max(answered - called);
-            last = answered;
+        let (mut last, mut gap, mut latency) = (since, Duration::ZERO, Duration::ZERO);
+        for Served { sent_at, completed_at } in
+            self.served.try_iter().filter(|served| served.completed_at > since)
+        {
+            gap = gap.max(completed_at.saturating_duration_since(last));
+            latency = latency.max(completed_at - sent_at);
+            last = completed_at;
         }
-        (pause.max(last.elapsed()), wait)
+        (gap.max(last.elapsed()), latency)
     }
 }
 
@@ -111,35 +111,35 @@ impl Drop for Prober {
 
 fn probe(socket: &UdpSocket, group: &Group, served: &Sender<Served>, stop: &AtomicBool) {
     let command = Command::Set { key: b"probe", value: b"value" }.encoded().expect("a short key");
-    // A session of one request each: what nobody answers is in nobody's way.
-    let mut under_way: HashMap<u64, Instant> = HashMap::new();
+    // Each probe has its own session, so a lost one blocks no other.
+    let mut in_flight: HashMap<u64, Instant> = HashMap::new();
     let mut buffer = [0; 2048];
     let mut next = Instant::now();
     let mut target = 0;
     while !stop.load(Ordering::Relaxed) {
         let now = Instant::now();
         if now >= next {
-            next = now + PROBE_EVERY / group.members().len() as u32;
-            under_way.retain(|_, called| now.duration_since(*called) < PROBE_PATIENCE);
+            next = now + PROBE_INTERVAL / group.members().len() as u32;
+            in_flight.retain(|_, sent_at| now.duration_since(*sent_at) < PROBE_TIMEOUT);
             let mut session = Session::new(target);
             session.begin(group, &command, now);
-            under_way.insert(session.id(), now);
-            // Lost like any datagram; others follow.
+            in_flight.insert(session.id(), now);
+            // A send error counts as packet loss.
             for packet in session.packets() {
                 let _ = socket.send_to(packet, group.members()[target]);
             }
             target = (target + 1) % group.members().len();
         }
-        // A timeout of the socket would be rounded to whole ticks of the kernel.
+        // The socket's read timeout would be rounded to whole jiffies.
         if !is_readable_within(socket, next.saturating_duration_since(now)).unwrap_or(false) {
             continue;
         }
         let Ok(length) = socket.recv(&mut buffer) else { continue };
         if let Some(reply) = group.parse_reply(group.decrypt(&mut buffer[..length]))
-            && let Some(called) = under_way.remove(&reply.client)
+            && let Some(sent_at) = in_flight.remove(&reply.client)
             && reply.status == ReplyStatus::Ok
         {
-            let _ = served.send(Served { called, answered: Instant::now() });
+            let _ = served.send(Served { sent_at, completed_at: Instant::now() });
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `groups --json`, and the table by number of groups.
+//! The report of `groups`, as JSON and as a table.
 
 use comfy_table::Table;
 use serde::Serialize;
@@ -7,7 +7,6 @@ use crate::cli::Leaders;
 use crate::lab::bench::table::{grouped, short, table};
 use crate::lab::report::{BASELINE, Batch, Host, Latency, Pairs, Repeat, median, round};
 
-/// Columns of the table.
 const COLUMNS: [&str; 10] = [
     "groups",
     "leaders",
@@ -21,12 +20,12 @@ const COLUMNS: [&str; 10] = [
     "vs udp",
 ];
 
-/// A whole report.
+/// The report of `groups --json`.
 #[derive(Clone, Debug, Serialize)]
 pub struct GroupsReport {
-    /// 1.
+    /// The format version, 1.
     pub schema: u32,
-    /// Where it was measured.
+    /// The machine.
     pub host: Host,
     /// Every run, in the order in which they ran.
     pub runs: Vec<GroupsRun>,
@@ -34,79 +33,79 @@ pub struct GroupsReport {
     pub summary: Vec<Line>,
 }
 
-/// One run of so many groups.
+/// One run of several concurrent groups.
 #[derive(Clone, Debug, Serialize)]
 pub struct GroupsRun {
     /// `ebpf`, `udp` or `udp-sendto`.
     pub backend: String,
     /// Groups on the same hosts.
     pub groups: u16,
-    /// Where their leaders were.
+    /// The leader placement.
     pub leaders: Leaders,
     /// Members of each group.
     pub replicas: usize,
     /// Clients of each group.
     pub clients: usize,
-    /// Requests in a Prepare.
+    /// Requests per Prepare.
     pub batch: Batch,
-    /// Number of the repeat.
+    /// Index of the repeat.
     pub repeat: usize,
-    /// Requests answered within the window, all groups together.
+    /// Requests that all groups completed within the measurement window.
     pub requests: u64,
-    /// Wrong and missing answers, states that differ, packets of another group that were heard.
+    /// Wrong or missing responses, diverged states, and packets received from another group.
     pub errors: u64,
-    /// Requests a second, all groups together.
+    /// Total requests per second.
     pub throughput_rps: f64,
-    /// ... of each group.
+    /// Requests per second of each group.
     pub by_group_rps: Vec<f64>,
-    /// Over all requests.
+    /// The latency of all requests.
     pub latency_us: Latency,
-    /// The whole machine's busy time over all requests.
+    /// The whole machine's busy time per request.
     pub cpu_us_per_request: f64,
-    /// Looks of a program at a packet that was none of its group's (`pass_foreign`), over all requests.
+    /// Program runs on other groups' packets (`pass_foreign`), per request.
     pub foreign_per_request: f64,
-    /// Views that replicas left during the run.
+    /// View changes during the run, summed over the replicas.
     pub view_changes: u64,
 }
 
-/// A number of groups on one backend.
+/// The medians for one backend, group count and leader placement.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Line {
     /// The backend.
     pub backend: String,
-    /// Groups.
+    /// The number of groups.
     pub groups: u16,
-    /// Where their leaders were.
+    /// The leader placement.
     pub leaders: Leaders,
-    /// Requests a second, all groups together.
+    /// Total requests per second.
     pub throughput_rps: f64,
     /// Median latency.
     pub p50_us: f64,
     /// 99th percentile.
     pub p99_us: f64,
-    /// CPU a request.
+    /// CPU time per request.
     pub cpu_us_per_request: f64,
-    /// Looks at packets of other groups, a request.
+    /// Program runs on other groups' packets, per request.
     pub foreign_per_request: f64,
-    /// Views that replicas left, in all repeats: figures of such runs are of failures too.
+    /// View changes in all repeats. If there were any, the figures include failovers.
     pub view_changes: u64,
-    /// Median and quartiles of the ratios to kernel UDP, pair by pair; none for that itself or if it did not run.
+    /// Lower quartile, median and upper quartile of the paired ratios to kernel UDP. `None` for UDP itself, or if it did not run.
     pub throughput_ratio: Option<[f64; 3]>,
 }
 
 impl GroupsReport {
-    /// Of these runs on this machine.
+    /// Creates a report and computes its summary.
     pub fn new(host: Host, runs: Vec<GroupsRun>) -> Self {
         let summary = summarise(&runs);
         Self { schema: 1, host, runs, summary }
     }
 
-    /// The file's text.
+    /// Serialises the report.
     pub fn to_json(&self) -> String {
         serde_json::to_string_pretty(self).expect("numbers and strings serialise")
     }
 
-    /// For people.
+    /// Formats the summary as a table.
     pub fn table(&self) -> Table {
         let row = |line: &Line| {
             let ratio = line.throughput_ratio;
@@ -138,20 +137,20 @@ impl Repeat for GroupsRun {
     }
 }
 
-/// Medians of what ran alike, in the order of first appearance.
+/// Returns the medians over runs with equal parameters, in order of first appearance.
 fn summarise(runs: &[GroupsRun]) -> Vec<Line> {
     let key = |run: &GroupsRun| (run.backend.clone(), run.groups, run.leaders);
     let seen = crate::lab::bench::plan::distinct(runs.iter().map(key));
     let line = |(backend, groups, leaders): (String, u16, Leaders)| {
-        let alike = |backend: &str| {
+        let runs_of = |backend: &str| {
             let of = (backend.to_owned(), groups, leaders);
             runs.iter().filter(|run| key(run) == of).collect::<Vec<_>>()
         };
-        let own = alike(&backend);
+        let own = runs_of(&backend);
         let of = |value: fn(&GroupsRun) -> f64| {
             round(median(&own.iter().map(|run| value(run)).collect::<Vec<_>>()).unwrap_or(0.0), 2)
         };
-        let base = alike(BASELINE);
+        let base = runs_of(BASELINE);
         let pairs = Pairs::of(own.iter().copied(), base.iter().copied());
         let ratio = || {
             let [low, high] = pairs.quartiles(|run| run.throughput_rps)?;
@@ -200,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn ratios_are_of_neighbours_and_by_number_of_groups() {
+    fn ratios_are_paired_per_group_count() {
         let runs = vec![
             run("udp", 1, 0, 10.0),
             run("ebpf", 1, 0, 20.0),
@@ -208,7 +207,7 @@ mod tests {
             run("ebpf", 2, 0, 36.0),
             run("udp", 1, 1, 100.0),
             run("ebpf", 1, 1, 400.0),
-            // Silence has no ratio.
+            // A run without responses has no ratio.
             GroupsRun { requests: 0, ..run("ebpf", 2, 1, 0.0) },
             run("udp", 2, 1, 12.0),
         ];

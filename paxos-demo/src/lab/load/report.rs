@@ -1,5 +1,5 @@
-//! `load --json`: a report of [`bench`](crate::lab::bench) with the histogram of each run, so that those of several generators can be
-//! added. No I/O.
+//! The report of `load --json`: a [`bench`](crate::lab::bench) report plus each run's histogram, so that the
+//! reports of several generators can be merged.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -7,48 +7,48 @@ use serde::{Deserialize, Serialize};
 use crate::lab::report::{Latency, Report, Run, Setting, round};
 use crate::lab::workload::latencies;
 
-/// Generators whose windows have less in common did not load the group together.
-const TOGETHER: f64 = 0.9;
+/// The minimum overlap of two measurement windows that count as concurrent.
+const OVERLAP_MIN: f64 = 0.9;
 
-/// A report whose runs can be joined with others'.
+/// A report that can be merged with those of concurrent generators.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LoadReport {
-    /// What `plot` reads. `host` is that of the (first) generator; what only the replicas' hosts know is 0.
+    /// The part that `plot` reads. `host` describes the first generator, and the replicas' CPU figures are 0.
     pub report: Report,
-    /// For each of its runs.
+    /// One entry per run.
     pub windows: Vec<Window>,
 }
 
-/// What a run found besides its figures.
+/// Additional data about a run's measurement window.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Window {
-    /// Who made the load: a name for each start of the program.
+    /// The random IDs of the generator processes.
     pub generators: Vec<String>,
-    /// When the window began, in milliseconds since 1970.
+    /// The start of the window, as Unix time in milliseconds.
     pub began_ms: u64,
-    /// How much of a CPU the busiest generator took.
+    /// The fraction of one CPU that the busiest generator used.
     pub generator_cpu: f64,
-    /// The first wrong or missing answers, described.
+    /// Descriptions of the first wrong or missing responses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<String>,
-    /// The histogram: latencies in nanoseconds (to three digits), each with the number of requests that had it.
+    /// The histogram, as pairs of latency in nanoseconds (three significant digits) and count.
     pub latency_ns: Vec<(u64, u64)>,
 }
 
-/// The rest of the file, of which [`Report`] knows nothing.
+/// The fields of the file that [`Report`] ignores.
 #[derive(Deserialize)]
-struct More {
+struct ExtraFields {
     #[serde(default)]
     windows: Vec<Window>,
 }
 
-/// The values of a histogram, and how often each was recorded.
+/// Returns the recorded values of a histogram with their counts.
 pub fn counts(histogram: &Histogram<u64>) -> Vec<(u64, u64)> {
     histogram.iter_recorded().map(|at| (at.value_iterated_to(), at.count_at_value())).collect()
 }
 
 impl LoadReport {
-    /// The file's text.
+    /// Serialises the report.
     pub fn to_json(&self) -> String {
         let report = self.report.to_json();
         let open = report.trim_end().trim_end_matches('}');
@@ -57,10 +57,10 @@ impl LoadReport {
         format!("{open},\n\"windows\":[\n{windows}]}}\n")
     }
 
-    /// What [`Self::to_json`] wrote, or what is wrong with it.
+    /// Parses the output of [`Self::to_json`].
     pub fn from_json(text: &str) -> Result<Self, String> {
         let report = Report::from_json(text)?;
-        let More { windows } =
+        let ExtraFields { windows } =
             serde_json::from_str(text).map_err(|e| format!("not a `load --json` report: {e}"))?;
         if report.runs.is_empty() || windows.len() != report.runs.len() {
             return Err("it has no histograms: only reports of `load --json` can be joined".to_owned());
@@ -68,33 +68,33 @@ impl LoadReport {
         Ok(Self { report, windows })
     }
 
-    /// One report of several generators that ran at the same time: run by run, all their requests. An error names the part that does
-    /// not belong to those before it.
-    pub fn join(parts: &[Self]) -> Result<Self, (usize, String)> {
-        let Some((first, others)) = parts.split_first() else {
+    /// Merges the reports of concurrent generators, run by run. An error has the index of the report that
+    /// does not match the earlier ones.
+    pub fn join(reports: &[Self]) -> Result<Self, (usize, String)> {
+        let Some((first, others)) = reports.split_first() else {
             return Err((0, "nothing to join".to_owned()));
         };
-        let mut joined = first.clone();
-        for (part, other) in (1..).zip(others) {
-            joined.add(other).map_err(|reason| (part, reason))?;
+        let mut merged = first.clone();
+        for (index, other) in (1..).zip(others) {
+            merged.add(other).map_err(|reason| (index, reason))?;
         }
-        let Report { host, runs, .. } = joined.report;
-        Ok(Self { report: Report::new(host, runs), windows: joined.windows })
+        let Report { host, runs, .. } = merged.report;
+        Ok(Self { report: Report::new(host, runs), windows: merged.windows })
     }
 
     fn add(&mut self, other: &Self) -> Result<(), String> {
-        let (runs, more) = (self.report.runs.len(), other.report.runs.len());
-        if runs != more {
+        let (runs, added) = (self.report.runs.len(), other.report.runs.len());
+        if runs != added {
             return Err(format!(
-                "it has {more} runs, the others {runs}: start all generators with the same options"
+                "it has {added} runs, the others {runs}: start all generators with the same options"
             ));
         }
         let ours = self.report.runs.iter_mut().zip(&mut self.windows);
         let theirs = other.report.runs.iter().zip(&other.windows);
-        for ((run, window), (other, more)) in ours.zip(theirs) {
-            together((run, window), (other, more))?;
+        for ((run, window), (other, added)) in ours.zip(theirs) {
+            check_mergeable((run, window), (other, added))?;
             add(run, other);
-            window.add(more);
+            window.add(added);
             let all = latencies(&window.latency_ns);
             (run.latency_us, window.latency_ns) = (Latency::of(&all), counts(&all));
         }
@@ -111,7 +111,7 @@ impl Window {
     }
 }
 
-/// Throughputs of one window are added, not requests by the sum of the windows.
+/// Merges concurrent runs, whose throughputs add up.
 fn add(run: &mut Run, other: &Run) {
     run.setting.clients += other.setting.clients;
     run.setting.rate_rps = run.setting.rate_rps.zip(other.setting.rate_rps).map(|(a, b)| a.saturating_add(b));
@@ -121,31 +121,35 @@ fn add(run: &mut Run, other: &Run) {
     run.throughput_rps = round(run.throughput_rps + other.throughput_rps, 1);
 }
 
-/// Whether two runs are parts of one.
-fn together((run, window): (&Run, &Window), (other, more): (&Run, &Window)) -> Result<(), String> {
-    if more.generators.iter().any(|name| window.generators.contains(name)) {
+/// Checks that two runs are distinct, concurrent and have the same parameters.
+fn check_mergeable(
+    (run, window): (&Run, &Window),
+    (other, other_window): (&Run, &Window),
+) -> Result<(), String> {
+    if other_window.generators.iter().any(|name| window.generators.contains(name)) {
         return Err(
             "its load is already included in another report: pass each generator's report once".to_owned()
         );
     }
-    let alike = |run: &Run| {
+    let parameters = |run: &Run| {
         let rate_rps = run.setting.rate_rps.map(|_| 0);
         (run.backend.clone(), Setting { clients: 0, rate_rps, ..run.setting })
     };
-    if alike(run) != alike(other) {
+    if parameters(run) != parameters(other) {
         return Err(format!(
             "its runs differ from the others' by more than clients and rate ({}: {}; {}: {})",
             other.backend, other.setting, run.backend, run.setting
         ));
     }
     let end = |run: &Run, window: &Window| window.began_ms as f64 + run.seconds * 1000.0;
-    let common = end(run, window).min(end(other, more)) - window.began_ms.max(more.began_ms) as f64;
+    let overlap_ms =
+        end(run, window).min(end(other, other_window)) - window.began_ms.max(other_window.began_ms) as f64;
     let longest = run.seconds.max(other.seconds);
-    if common < TOGETHER * longest * 1000.0 {
+    if overlap_ms < OVERLAP_MIN * longest * 1000.0 {
         return Err(format!(
             "it did not run at the same time as the others: {:.1} of {longest:.1} s overlap. Start all \
              generators with the same --start-at, on hosts with synchronised clocks",
-            common.max(0.0) / 1000.0
+            overlap_ms.max(0.0) / 1000.0
         ));
     }
     Ok(())

@@ -1,40 +1,39 @@
-//! Runs that ran beside each other, and the ratios of their figures.
+//! Pairs the runs of the same repeat and computes the ratios of their metrics.
 
 use super::{quantile, round};
 
-/// What of a run tells beside which others it ran.
+/// A run that can be paired with another one of the same repeat.
 pub trait Repeat {
-    /// Number of the repeat: runs of one repeat were interleaved.
+    /// Returns the index of the repeat. The runs of one repeat were interleaved.
     fn repeat(&self) -> usize;
-    /// Requests answered.
+    /// Returns the number of completed requests.
     fn requests(&self) -> u64;
 }
 
-/// Pairs of neighbours.
+/// Runs, each with its baseline run.
 #[derive(Debug)]
 pub struct Pairs<'r, R>(Vec<(&'r R, &'r R)>);
 
 impl<'r, R: Repeat> Pairs<'r, R> {
-    /// Each of these runs with the one of `base` in the same repeat. A run without a single answer has no ratio: its
-    /// pair is left out.
+    /// Pairs each run with the run of `base` from the same repeat. Skips runs that completed no request.
     pub fn of(runs: impl Iterator<Item = &'r R>, base: impl Iterator<Item = &'r R>) -> Self {
-        let answered = |run: &&R| run.requests() > 0;
-        let base: Vec<&R> = base.filter(answered).collect();
-        let beside = |run: &R| base.iter().find(|base| base.repeat() == run.repeat()).copied();
-        Self(runs.filter(answered).filter_map(|run| Some((run, beside(run)?))).collect())
+        let has_responses = |run: &&R| run.requests() > 0;
+        let base: Vec<&R> = base.filter(has_responses).collect();
+        let baseline_of = |run: &R| base.iter().find(|base| base.repeat() == run.repeat()).copied();
+        Self(runs.filter(has_responses).filter_map(|run| Some((run, baseline_of(run)?))).collect())
     }
 
-    /// How many there are.
+    /// Returns the number of pairs.
     pub fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// The median ratio of a figure; none without pairs, or if a ratio is not finite.
+    /// Returns the median ratio of a metric, or `None` if there are no pairs or a ratio is not finite.
     pub fn median(&self, value: fn(&R) -> f64) -> Option<f64> {
         self.quantile(0.5, value)
     }
 
-    /// The quartiles of these ratios.
+    /// Returns the lower and upper quartile of the ratios.
     pub fn quartiles(&self, value: fn(&R) -> f64) -> Option<[f64; 2]> {
         Some([self.quantile(0.25, value)?, self.quantile(0.75, value)?])
     }

@@ -1,4 +1,4 @@
-//! What runs have in common, and the ratios of those that ran beside each other.
+//! Groups runs into series and summarises the ratios between them.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,34 +16,34 @@ impl Repeat for Run {
     }
 }
 
-/// What repeats of a run have in common.
+/// The key that identifies all repeats of a run.
 #[derive(Copy, Clone, Debug, PartialEq)]
 pub struct Series<'r> {
     /// The backend.
     pub backend: &'r str,
     /// Offloads that were on.
     pub offloads: &'r [String],
-    /// What makes runs comparable.
+    /// The runs' parameters.
     pub setting: Setting,
 }
 
 impl<'r> Series<'r> {
-    /// That of a run.
+    /// Returns the series of a run.
     pub fn of(run: &'r Run) -> Self {
         Self { backend: &run.backend, offloads: &run.offloads, setting: run.setting }
     }
 
-    /// Its runs.
+    /// Selects the runs of this series.
     pub fn runs<'a>(&self, runs: &'a [Run]) -> impl Iterator<Item = &'a Run> {
         runs.iter().filter(move |run| Series::of(run) == *self)
     }
 
-    /// The median of a figure over its runs.
+    /// Returns the median of a metric over this series.
     pub fn median(&self, runs: &[Run], value: impl Fn(&Run) -> f64) -> Option<f64> {
         self.quantile(runs, 0.5, value)
     }
 
-    /// A quantile of a figure over its runs.
+    /// Returns a quantile of a metric over this series.
     pub fn quantile(&self, runs: &[Run], q: f64, value: impl Fn(&Run) -> f64) -> Option<f64> {
         quantile(&self.runs(runs).map(value).collect::<Vec<_>>(), q)
     }
@@ -54,7 +54,7 @@ impl<'r> Series<'r> {
     }
 }
 
-/// The backend, and with it the offloads if there could be more of them.
+/// Returns the backend's name, followed by its offloads unless all are enabled.
 pub fn name(backend: &str, offloads: &[String]) -> String {
     if backend != BackendChoice::Ebpf.as_str() || offloads.len() == OffloadChoice::ALL.names().len() {
         backend.to_owned()
@@ -65,7 +65,7 @@ pub fn name(backend: &str, offloads: &[String]) -> String {
     }
 }
 
-/// All there are, in order of first appearance.
+/// Returns all series, in order of first appearance.
 pub fn series(runs: &[Run]) -> Vec<Series<'_>> {
     crate::lab::bench::plan::distinct(runs.iter().map(Series::of))
 }
@@ -78,79 +78,81 @@ pub struct Summary {
     /// Offloads that were on.
     #[serde(default)]
     pub offloads: Vec<String>,
-    /// What it is compared with: [`BASELINE`] in the same setting, or the same backend without keys.
+    /// The baseline's backend: [`BASELINE`] in the same setting, or the same backend with one feature disabled.
     pub vs: String,
-    /// Whether that had keys.
+    /// Whether the baseline was authenticated.
     #[serde(default)]
     pub vs_authentication: bool,
-    /// What an acknowledgement promised there.
+    /// The baseline's durability mode.
     #[serde(default)]
     pub vs_durability: Durability,
-    /// Whether its reads took a round each.
+    /// Whether the baseline had read leases disabled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub vs_no_leases: bool,
-    /// Whether its leader's kernel answered none.
+    /// Whether the baseline had the kernel read cache disabled.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub vs_no_kernel_reads: bool,
-    /// Whether its leader sent on two threads.
+    /// Whether the baseline's leader had a separate TX thread.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub vs_two_threads: bool,
-    /// What the runs had in common.
+    /// The runs' parameters.
     #[serde(flatten)]
     pub setting: Setting,
-    /// Repeats that have both.
+    /// The number of repeats in which both ran.
     pub pairs: usize,
-    /// Median ratio of requests a second; above 1 is better.
+    /// Median throughput ratio; above 1 is better.
     pub throughput_ratio: f64,
-    /// Its quartiles.
+    /// Quartiles of the throughput ratio.
     pub throughput_ratio_quartiles: [f64; 2],
     /// Median ratio of the median latencies; below 1 is better.
     pub p50_ratio: f64,
     /// Median ratio of the 99th percentiles.
     pub p99_ratio: f64,
-    /// Median ratio of CPU a request.
+    /// Median ratio of CPU time per request.
     pub cpu_ratio: f64,
 }
 
-/// Median ratios, pair by pair, in the order of first appearance: of every backend to [`BASELINE`] in the same
-/// setting, then of every backend with keys to itself without, with a log on disk to itself without, and with read leases,
-/// with reads by the kernel, and with two threads, likewise. A run without
-/// a single answer has no ratio: its pair is left out, and `pairs` shows it.
+/// Returns the median ratios of paired runs, in order of first appearance.
+///
+/// Each backend is compared with [`BASELINE`], and then with itself without authentication, durability, read
+/// leases, the kernel read cache and the TX thread. Pairs in which a run completed no request are skipped.
 pub fn summarise(runs: &[Run]) -> Vec<Summary> {
     let all = series(runs);
-    let baseline = |of: &Series<'_>| Series { backend: BASELINE, offloads: &[], setting: of.setting };
-    let to_baseline = all.iter().filter(|of| of.backend != BASELINE);
-    let to_baseline = to_baseline.filter_map(|of| compare(runs, *of, baseline(of)));
-    let without_keys = |of: &Series<'_>| Setting { authentication: false, ..of.setting };
-    let in_memory = |of: &Series<'_>| Setting { durability: Durability::Memory, ..of.setting };
-    let without_leases = |of: &Series<'_>| Setting { no_leases: true, ..of.setting };
-    let without_kernel_reads = |of: &Series<'_>| Setting { no_kernel_reads: true, ..of.setting };
+    let baseline =
+        |subject: &Series<'_>| Series { backend: BASELINE, offloads: &[], setting: subject.setting };
+    let to_baseline = all.iter().filter(|subject| subject.backend != BASELINE);
+    let to_baseline = to_baseline.filter_map(|subject| compare(runs, *subject, baseline(subject)));
+    let without_auth = |subject: &Series<'_>| Setting { authentication: false, ..subject.setting };
+    let in_memory = |subject: &Series<'_>| Setting { durability: Durability::Memory, ..subject.setting };
+    let without_leases = |subject: &Series<'_>| Setting { no_leases: true, ..subject.setting };
+    let without_kernel_reads = |subject: &Series<'_>| Setting { no_kernel_reads: true, ..subject.setting };
     let to_itself = |without: fn(&Series<'_>) -> Setting| {
-        let promising = all.iter().filter(move |of| without(of) != of.setting);
-        promising.filter_map(move |of| compare(runs, *of, Series { setting: without(of), ..*of }))
+        let with_feature = all.iter().filter(move |subject| without(subject) != subject.setting);
+        with_feature.filter_map(move |subject| {
+            compare(runs, *subject, Series { setting: without(subject), ..*subject })
+        })
     };
     to_baseline
-        .chain(to_itself(without_keys))
+        .chain(to_itself(without_auth))
         .chain(to_itself(in_memory))
         .chain(to_itself(without_leases))
         .chain(to_itself(without_kernel_reads))
-        .chain(to_itself(|of| Setting { two_threads: false, ..of.setting }))
+        .chain(to_itself(|subject| Setting { two_threads: false, ..subject.setting }))
         .collect()
 }
 
-/// One series, and what it is compared with.
-fn compare(runs: &[Run], of: Series<'_>, vs: Series<'_>) -> Option<Summary> {
-    let pairs = Pairs::of(of.runs(runs), vs.runs(runs));
+fn compare(runs: &[Run], subject: Series<'_>, vs: Series<'_>) -> Option<Summary> {
+    let pairs = Pairs::of(subject.runs(runs), vs.runs(runs));
     Some(Summary {
-        backend: of.backend.to_owned(),
-        offloads: of.offloads.to_vec(),
+        backend: subject.backend.to_owned(),
+        offloads: subject.offloads.to_vec(),
         vs: vs.backend.to_owned(),
         vs_authentication: vs.setting.authentication,
         vs_durability: vs.setting.durability,
         vs_no_leases: vs.setting.no_leases,
         vs_no_kernel_reads: vs.setting.no_kernel_reads,
         vs_two_threads: vs.setting.two_threads,
-        setting: of.setting,
+        setting: subject.setting,
         pairs: pairs.count(),
         throughput_ratio: pairs.median(|run| run.throughput_rps)?,
         throughput_ratio_quartiles: pairs.quartiles(|run| run.throughput_rps)?,

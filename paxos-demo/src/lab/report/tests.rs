@@ -1,3 +1,5 @@
+//! Tests of the report's schema and statistics, and fixtures for other tests.
+
 use super::*;
 use electrode_replica::node::config::OffloadChoice;
 use proptest::prelude::*;
@@ -63,7 +65,7 @@ pub(crate) fn host() -> Host {
 }
 
 #[test]
-fn the_contract_of_interfaces_md_is_readable_as_it_stands() {
+fn schema_1_round_trips() {
     let text = r#"{"schema":1,
  "host":{"kernel":"6.18.44","cpus":2,"hook":"tc","fabric":"bridge","commit":"abc1234"},
  "runs":[{"backend":"ebpf","offloads":["broadcast","fast_ack","quorum"],"replicas":5,"clients":16,
@@ -82,7 +84,7 @@ fn the_contract_of_interfaces_md_is_readable_as_it_stands() {
 }
 
 #[test]
-fn a_report_has_a_line_for_each_run_and_ratio() {
+fn json_has_one_line_per_run() {
     let report = Report::new(host(), vec![run("udp", 0, 10.0), run("ebpf", 0, 20.0)]);
     let text = report.to_json();
     assert_eq!(text.lines().filter(|line| line.contains("throughput_rps")).count(), 2);
@@ -105,7 +107,7 @@ fn assert_contains(written: &serde_json::Value, contract: &serde_json::Value) {
 }
 
 #[test]
-fn batch_is_the_number_one_or_the_word_auto() {
+fn batch_serialises_as_1_or_auto() {
     assert_eq!(serde_json::to_value(Batch(Batching::One)).unwrap(), json!(1));
     assert_eq!(serde_json::to_value(Batch(Batching::Auto)).unwrap(), json!("auto"));
     assert_eq!(serde_json::from_value::<Batch>(json!("auto")).unwrap(), Batch(Batching::Auto));
@@ -115,7 +117,7 @@ fn batch_is_the_number_one_or_the_word_auto() {
 
 #[test]
 fn ratios_are_medians_over_pairs_not_ratios_of_medians() {
-    // A slow minute in repeat 1 halves both: the ratio stays 2. Ratio of medians would be 1.5.
+    // A slow period in repeat 1 halves both sides, so its ratio stays 2. The ratio of the medians would be 1.5.
     let runs = [
         run("udp", 0, 100.0),
         run("ebpf", 0, 200.0),
@@ -132,7 +134,7 @@ fn ratios_are_medians_over_pairs_not_ratios_of_medians() {
 }
 
 #[test]
-fn only_runs_of_the_same_repeat_and_setting_are_paired() {
+fn only_same_repeat_and_setting_are_paired() {
     let mut other = run("udp", 0, 10.0);
     other.setting.clients = 1;
     let runs = [other, run("ebpf", 0, 200.0), run("udp", 1, 100.0), run("ebpf", 2, 300.0)];
@@ -143,13 +145,17 @@ fn only_runs_of_the_same_repeat_and_setting_are_paired() {
 }
 
 #[test]
-fn what_a_key_costs_is_a_ratio_of_its_own() {
-    let with_keys = |backend, repeat, rps| {
+fn authentication_gets_its_own_ratio() {
+    let authenticated = |backend, repeat, rps| {
         let run = run(backend, repeat, rps);
         Run { setting: Setting { authentication: true, ..run.setting }, ..run }
     };
-    let runs =
-        [run("udp", 0, 100.0), run("ebpf", 0, 200.0), with_keys("ebpf", 0, 180.0), with_keys("udp", 0, 90.0)];
+    let runs = [
+        run("udp", 0, 100.0),
+        run("ebpf", 0, 200.0),
+        authenticated("ebpf", 0, 180.0),
+        authenticated("udp", 0, 90.0),
+    ];
     let ratio = |summary: &Summary| {
         let Summary { backend, vs, vs_authentication, setting, throughput_ratio, .. } = summary;
         (backend.clone(), setting.authentication, vs.clone(), *vs_authentication, *throughput_ratio)
@@ -161,13 +167,13 @@ fn what_a_key_costs_is_a_ratio_of_its_own() {
         ("ebpf", true, "ebpf", false, 0.9),
         ("udp", true, "udp", false, 0.9),
     ];
-    let expected =
-        expected.map(|(of, keys, vs, vs_keys, ratio)| (of.to_owned(), keys, vs.to_owned(), vs_keys, ratio));
+    let expected = expected
+        .map(|(subject, auth, vs, vs_auth, ratio)| (subject.to_owned(), auth, vs.to_owned(), vs_auth, ratio));
     assert_eq!(ratios, expected);
 }
 
 #[test]
-fn what_a_disk_costs_is_a_ratio_of_its_own() {
+fn durability_gets_its_own_ratio() {
     let on_disk = |backend, rps| {
         let run = run(backend, 0, rps);
         Run { setting: Setting { durability: Durability::Disk, ..run.setting }, ..run }
@@ -182,11 +188,19 @@ fn what_a_disk_costs_is_a_ratio_of_its_own() {
         ("ebpf", "ebpf", memory, 0.3),
         ("udp", "udp", memory, 0.4),
     ];
-    assert_eq!(ratios, expected.map(|(of, vs, kept, ratio)| (of.to_owned(), vs.to_owned(), kept, ratio)));
+    assert_eq!(
+        ratios,
+        expected.map(|(subject, vs, durability, ratio)| (
+            subject.to_owned(),
+            vs.to_owned(),
+            durability,
+            ratio
+        ))
+    );
 }
 
 #[test]
-fn a_name_tells_which_offloads_are_missing() {
+fn name_lists_partial_offloads() {
     let named = |backend, offloads: OffloadChoice| name(backend, &offloads.names());
     let fast_ack = OffloadChoice { fast_ack: true, ..OffloadChoice::NONE };
     assert_eq!(named("ebpf", OffloadChoice::ALL), "ebpf");
@@ -196,22 +210,22 @@ fn a_name_tells_which_offloads_are_missing() {
 }
 
 #[test]
-fn a_setting_names_what_is_not_usual() {
-    let usual = setting().to_string();
-    assert_eq!(usual, "5 replicas, 16 clients, batch 1, 64 bytes");
+fn setting_displays_non_default_parameters() {
+    let defaults = setting().to_string();
+    assert_eq!(defaults, "5 replicas, 16 clients, batch 1, 64 bytes");
     let other = Setting { durability: Durability::Disk, log_slots: 1024, ..setting() };
-    assert_eq!(other.to_string(), usual + ", disk, 1024 slots");
+    assert_eq!(other.to_string(), defaults + ", disk, 1024 slots");
 }
 
 #[test]
-fn a_run_without_an_answer_has_no_ratio() {
+fn run_without_responses_has_no_ratio() {
     let runs = [run("udp", 0, 0.0), run("ebpf", 0, 5.0), run("udp", 1, 10.0), run("ebpf", 1, 20.0)];
     let summary = &summarise(&runs)[0];
     assert_eq!((summary.pairs, summary.throughput_ratio), (1, 2.0));
 }
 
 #[test]
-fn every_backend_is_compared_with_the_baseline_only() {
+fn backends_are_compared_only_with_baseline() {
     let runs = [run("udp", 0, 10.0), run("udp-sendto", 0, 5.0), run("ebpf", 0, 20.0)];
     let summary = Report::new(host(), runs.to_vec()).summary;
     let ratios: Vec<_> = summary.iter().map(|s| (s.backend.as_str(), s.throughput_ratio)).collect();
@@ -233,7 +247,7 @@ fn quantiles_of_known_values() {
 }
 
 #[test]
-fn percentiles_are_microseconds_of_nanoseconds() {
+fn percentiles_convert_to_microseconds() {
     let mut histogram = Histogram::<u64>::new(3).unwrap();
     (1..=1000u64).for_each(|us| histogram.record(us * 1000).unwrap());
     let latency = Latency::of(&histogram);
@@ -246,7 +260,7 @@ fn percentiles_are_microseconds_of_nanoseconds() {
 
 proptest! {
     #[test]
-    fn quantiles_lie_between_extremes_and_grow(
+    fn quantiles_are_bounded_and_monotonic(
         values in prop::collection::vec(-1e6f64..1e6, 1..40), a in 0.0f64..=1.0, b in 0.0f64..=1.0,
     ) {
         let (low, high) = (a.min(b), a.max(b));

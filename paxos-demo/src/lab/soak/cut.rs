@@ -1,4 +1,4 @@
-//! All counters of a group at one moment, though they are read one after the other: taken while nothing moves.
+//! A consistent cut of a group's packet counters. They are read one by one, so the group must be idle meanwhile.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,12 +10,12 @@ use crate::lab::bench::run::check_counters;
 use crate::lab::cluster::Cluster;
 use electrode_replica::node::process::NodeStatus;
 
-/// How long a quiet moment may be looked for: idle leaders speak twenty times a second, a look takes a few milliseconds,
-/// and a replica on a busy machine may be silent for a while.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// How long to retry. An idle leader sends twenty heartbeats per second, a poll takes a few milliseconds, and
+/// a replica on a busy machine may stall.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// What a status request and its answer change, whoever asks.
-const OF_A_LOOK: [&str; 4] = ["received", "sent", "heard_outside", "sent_outside"];
+/// The counters that a status request and its response increment.
+const STATUS_COUNTERS: [&str; 4] = ["received", "sent", "heard_outside", "sent_outside"];
 
 /// One replica's counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,31 +30,31 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Verdict of a kernel program.
+    /// Returns a verdict counter of the kernel programs.
     pub fn kernel(&self, name: &str) -> u64 {
         self.verdicts.get(name).copied().unwrap_or(0)
     }
 
-    /// What the endpoint counted in user space.
+    /// Returns a user-space counter of the endpoint.
     pub fn user(&self, name: &str) -> u64 {
         self.endpoint.get(name).copied().unwrap_or(0)
     }
 
-    /// Whether kernel programs run for it.
+    /// Returns whether the replica uses kernel programs.
     pub fn has_programs(&self) -> bool {
         self.has_programs
     }
 
     fn since(&self, before: &Self) -> Self {
-        let grown = |now: &BTreeMap<String, u64>, then: &BTreeMap<String, u64>| {
-            let by = |(name, n): (&String, &u64)| {
+        let increase = |now: &BTreeMap<String, u64>, then: &BTreeMap<String, u64>| {
+            let delta = |(name, n): (&String, &u64)| {
                 (name.clone(), n.saturating_sub(then.get(name).copied().unwrap_or(0)))
             };
-            now.iter().map(by).collect()
+            now.iter().map(delta).collect()
         };
         Self {
-            verdicts: grown(&self.verdicts, &before.verdicts),
-            endpoint: grown(&self.endpoint, &before.endpoint),
+            verdicts: increase(&self.verdicts, &before.verdicts),
+            endpoint: increase(&self.endpoint, &before.endpoint),
             has_programs: self.has_programs,
             socket_drops: self.socket_drops.saturating_sub(before.socket_drops),
             interface_drops: self.interface_drops.saturating_sub(before.interface_drops),
@@ -62,7 +62,7 @@ impl Counts {
     }
 }
 
-/// The whole group's.
+/// The counters of all members at one instant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cut {
     members: Vec<Counts>,
@@ -71,47 +71,45 @@ pub struct Cut {
 }
 
 impl Cut {
-    /// Of these members.
     #[cfg(test)]
     pub(super) fn of(members: Vec<Counts>, switch_drops: u64) -> Self {
         Self { members, switch_drops }
     }
 
-    /// Looks until two looks in a row find nothing changed but what looks themselves change: between them nothing was on
-    /// its way.
+    /// Polls until two consecutive statuses differ only by the polls themselves, which proves that no packet was in flight.
     pub fn take(cluster: &Cluster, stop: &Stop) -> Result<Self, BenchError> {
         let system = BenchError::system;
         let start = Instant::now();
-        let mut never = String::new();
-        while start.elapsed() <= PATIENCE {
-            match Self::look(cluster).map_err(system("take a consistent snapshot of the counters"))? {
+        let mut last_reason = String::new();
+        while start.elapsed() <= IDLE_TIMEOUT {
+            match Self::try_take(cluster).map_err(system("take a consistent snapshot of the counters"))? {
                 Ok(cut) => return Ok(cut),
-                Err(reason) => never = reason,
+                Err(reason) => last_reason = reason,
             }
             stop.pause(Duration::from_millis(7))?;
         }
         Err(system("take a consistent snapshot of the counters")(io::Error::new(
             io::ErrorKind::TimedOut,
-            never,
+            last_reason,
         )))
     }
 
-    /// Looks twice; or why that was not a quiet moment.
-    fn look(cluster: &Cluster) -> io::Result<Result<Self, String>> {
+    /// Makes one attempt. The inner error is the reason to retry.
+    fn try_take(cluster: &Cluster) -> io::Result<Result<Self, String>> {
         let first = match statuses(cluster)? {
             Ok(statuses) => statuses,
-            Err(silent) => return Ok(Err(silent)),
+            Err(reason) => return Ok(Err(reason)),
         };
         let cut = Self::read(cluster, &first)?;
         let second = match statuses(cluster)? {
             Ok(statuses) => statuses,
-            Err(silent) => return Ok(Err(silent)),
+            Err(reason) => return Ok(Err(reason)),
         };
-        let quiet = first.iter().zip(&second).all(|(before, after)| only_looked_at(before, after));
+        let quiet = first.iter().zip(&second).all(|(before, after)| only_polled(before, after));
         Ok(quiet.then_some(cut).ok_or_else(|| "the group does not become idle without load".to_owned()))
     }
 
-    /// What was counted since, by member.
+    /// Returns each member's counter increases since `before`.
     pub fn since(&self, before: &Self) -> Vec<Counts> {
         self.members.iter().zip(&before.members).map(|(now, then)| now.since(then)).collect()
     }
@@ -127,7 +125,7 @@ impl Cut {
                 has_programs: status.node.has_programs(),
                 ..Counts::default()
             };
-            // One of the two has the socket; a kernel without IPv6 has only one.
+            // One of the two tables lists the socket. A kernel without IPv6 has only the first.
             let tables = ["udp", "udp6"].map(|table| std::fs::read_to_string(format!("{net}/{table}")));
             let drops = tables.iter().flatten().find_map(|table| socket_drops(table, port));
             counts.socket_drops = drops.ok_or_else(|| {
@@ -143,13 +141,13 @@ impl Cut {
         let Some(fabric) = cluster.fabric() else { return Ok(Self { members, switch_drops: 0 }) };
         let table = fabric.switch().run(|| std::fs::read_to_string("/proc/thread-self/net/dev"));
         let table = table.map_err(io::Error::other)??;
-        // The clients' port is none of the members': what it drops excuses nothing between them.
+        // Exclude the clients' port, whose drops cannot explain losses between members.
         let ports: Vec<_> = (0..members.len()).map(|id| fabric.port_name(id)).collect();
         Ok(Self { members, switch_drops: interface_drops(&table, &ports) })
     }
 }
 
-/// Every replica's answer, with counters; or who is silent.
+/// Returns every replica's status. The inner error names a replica that does not respond.
 fn statuses(cluster: &Cluster) -> io::Result<Result<Vec<NodeStatus>, String>> {
     let found = cluster.statuses(STATUS_TIMEOUT).map_err(io::Error::other)?;
     if let Some(id) = found.iter().position(Option::is_none) {
@@ -160,28 +158,28 @@ fn statuses(cluster: &Cluster) -> io::Result<Result<Vec<NodeStatus>, String>> {
     Ok(Ok(statuses))
 }
 
-/// Whether nothing happened between two answers but questions and answers, as many as it took.
-fn only_looked_at(before: &NodeStatus, after: &NodeStatus) -> bool {
-    let grown = |then: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>, name: &str| {
-        let count = |of: &BTreeMap<String, u64>| of.get(name).copied().unwrap_or(0);
+/// Returns whether only status requests and their responses were counted between two statuses.
+fn only_polled(before: &NodeStatus, after: &NodeStatus) -> bool {
+    let increase = |then: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>, name: &str| {
+        let count = |counters: &BTreeMap<String, u64>| counters.get(name).copied().unwrap_or(0);
         count(now).wrapping_sub(count(then))
     };
-    let looks = grown(&before.node.endpoint, &after.node.endpoint, "received");
-    let by_looks =
-        |then: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>, looked: &[&str], any: &[&str]| {
-            let names = then.keys().chain(now.keys()).map(String::as_str).chain(looked.iter().copied());
+    let polls = increase(&before.node.endpoint, &after.node.endpoint, "received");
+    let explained_by_polls =
+        |then: &BTreeMap<String, u64>, now: &BTreeMap<String, u64>, affected: &[&str], ignored: &[&str]| {
+            let names = then.keys().chain(now.keys()).map(String::as_str).chain(affected.iter().copied());
             names
-                .filter(|name| !any.contains(name))
-                .all(|name| grown(then, now, name) == if looked.contains(&name) { looks } else { 0 })
+                .filter(|name| !ignored.contains(name))
+                .all(|name| increase(then, now, name) == if affected.contains(&name) { polls } else { 0 })
         };
-    // Neighbours' own chatter is nobody's.
+    // `pass_foreign` counts unrelated traffic, such as ARP.
     let passed = if after.node.has_programs() { &["pass_message"][..] } else { &[] };
-    looks > 0
-        && by_looks(&before.node.verdicts, &after.node.verdicts, passed, &["pass_foreign"])
-        && by_looks(&before.node.endpoint, &after.node.endpoint, &OF_A_LOOK, &[])
+    polls > 0
+        && explained_by_polls(&before.node.verdicts, &after.node.verdicts, passed, &["pass_foreign"])
+        && explained_by_polls(&before.node.endpoint, &after.node.endpoint, &STATUS_COUNTERS, &[])
 }
 
-/// The last column of `/proc/net/udp` at the socket on a port.
+/// Returns the `drops` column of `/proc/net/udp` for the socket on `port`.
 fn socket_drops(table: &str, port: u16) -> Option<u64> {
     let suffix = format!(":{port:04X}");
     let mut lines = table.lines().skip(1).map(|line| line.split_ascii_whitespace());
@@ -191,11 +189,11 @@ fn socket_drops(table: &str, port: u16) -> Option<u64> {
     lines.find(on_port)?.last()?.parse().ok()
 }
 
-/// Dropped packets of these interfaces in `/proc/net/dev`, received and sent.
+/// Sums the receive and transmit drops of these interfaces in `/proc/net/dev`.
 fn interface_drops(table: &str, names: &[String]) -> u64 {
     let drops = |line: &str| {
         let (name, numbers) = line.split_once(':')?;
-        names.iter().find(|of| *of == name.trim())?;
+        names.iter().find(|wanted| *wanted == name.trim())?;
         let numbers: Vec<u64> =
             numbers.split_ascii_whitespace().map_while(|word| word.parse().ok()).collect();
         Some(numbers.get(3)? + numbers.get(11)?)
@@ -218,7 +216,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_kernels_tables_are_understood() {
+    fn parses_proc_net_tables() {
         let udp = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode ref pointer drops\n\
                    3: 01004C0A:1BBC 00000000:0000 07 00000000:00000000 00:00000000 00000000     0        0 5 2 0 41\n\
                    4: 01004C0A:1BBD 00000000:0000 07 00000000:00000000 00:00000000 00000000     0        0 6 2 0 7\n";
@@ -231,12 +229,12 @@ pub(super) mod tests {
         assert_eq!(
             interface_drops(dev, &["lo".to_owned(), "eth0".to_owned()]),
             8,
-            "another's losses are no excuse"
+            "other interfaces do not count"
         );
     }
 
     #[test]
-    fn a_quiet_moment_is_one_in_which_only_questions_moved() {
+    fn idle_means_only_status_traffic() {
         let status = |received: u64, sent: u64, commits: u64, passed: u64, foreign: u64| {
             let mut status = crate::lab::soak::tests::status();
             status.node.hook = "tc".to_owned();
@@ -250,12 +248,12 @@ pub(super) mod tests {
             status
         };
         let first = status(5, 5, 9, 5, 0);
-        assert!(only_looked_at(&first, &status(6, 6, 9, 6, 0)));
-        assert!(only_looked_at(&first, &status(6, 6, 9, 6, 3)), "an ARP request is nobody's");
-        assert!(only_looked_at(&first, &status(8, 8, 9, 8, 0)), "who was slow was asked again");
-        assert!(!only_looked_at(&first, &status(6, 6, 10, 6, 0)), "the leader spoke");
-        assert!(!only_looked_at(&first, &status(7, 6, 9, 7, 0)), "one question waits for its answer");
-        assert!(!only_looked_at(&first, &status(6, 6, 9, 7, 0)), "one question waits in the socket");
-        assert!(!only_looked_at(&first, &first), "it cannot have answered");
+        assert!(only_polled(&first, &status(6, 6, 9, 6, 0)));
+        assert!(only_polled(&first, &status(6, 6, 9, 6, 3)), "ARP is ignored");
+        assert!(only_polled(&first, &status(8, 8, 9, 8, 0)), "the request was retried");
+        assert!(!only_polled(&first, &status(6, 6, 10, 6, 0)), "the leader sent a Commit");
+        assert!(!only_polled(&first, &status(7, 6, 9, 7, 0)), "a request has no response yet");
+        assert!(!only_polled(&first, &status(6, 6, 9, 7, 0)), "a request is queued in the socket");
+        assert!(!only_polled(&first, &first), "the poll itself must be counted");
     }
 }

@@ -1,4 +1,4 @@
-//! What a group left on the machine.
+//! Checks that a stopped cluster left no processes, files, namespaces or BPF objects behind.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -8,16 +8,19 @@ use std::time::{Duration, Instant};
 
 use electrode::fabric::NetNs;
 
-use super::sample::Holding;
+use super::sample::Usage;
 use crate::lab::bench::BenchError;
 use crate::lab::cluster::Cluster;
 
-/// How long the kernel may take to free what nobody holds: grace periods and work queues, matters of milliseconds.
-const PATIENCE: Duration = Duration::from_secs(10);
+#[doc(hidden)]
+pub use crate::compat::renamed::soak_leftovers::*;
 
-/// What a group has while it runs and must not have afterwards.
+/// How long the kernel may take to free unreferenced objects. Grace periods and work queues normally take milliseconds.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The resources of a running group, which must be gone after it stops.
 #[derive(Debug, Default)]
-pub struct Traces {
+pub struct Resources {
     pids: Vec<u32>,
     directory: PathBuf,
     namespaces: BTreeSet<u64>,
@@ -26,14 +29,11 @@ pub struct Traces {
     links: BTreeSet<u32>,
 }
 
-impl Traces {
-    /// Of a running group whose replicas hold `holdings`.
-    pub fn of<'h>(
-        cluster: &Cluster,
-        holdings: impl Iterator<Item = &'h Holding>,
-    ) -> Result<Self, BenchError> {
+impl Resources {
+    /// Lists the resources of a running group, including the BPF objects in `samples`.
+    pub fn of<'h>(cluster: &Cluster, samples: impl Iterator<Item = &'h Usage>) -> Result<Self, BenchError> {
         let config = cluster.config_path();
-        let mut traces = Self {
+        let mut resources = Self {
             pids: (0..cluster.config().replicas.len()).filter_map(|id| cluster.pid(id)).collect(),
             directory: config.parent().map_or_else(PathBuf::new, Path::to_owned),
             ..Self::default()
@@ -41,29 +41,29 @@ impl Traces {
         if let Some(fabric) = cluster.fabric() {
             let all = fabric.hosts().iter().map(|host| host.netns()).chain([fabric.switch()]);
             let inodes: Result<_, _> = all.map(NetNs::inode).collect();
-            traces.namespaces = inodes.map_err(crate::lab::cluster::ClusterError::from)?;
+            resources.namespaces = inodes.map_err(crate::lab::cluster::ClusterError::from)?;
         }
-        for holding in holdings {
-            traces.programs.extend(&holding.programs);
-            traces.maps.extend(&holding.maps);
-            traces.links.extend(&holding.links);
+        for usage in samples {
+            resources.programs.extend(&usage.programs);
+            resources.maps.extend(&usage.maps);
+            resources.links.extend(&usage.links);
         }
-        Ok(traces)
+        Ok(resources)
     }
 
-    /// What of it is still there after a while, in words; an error if that cannot be seen.
+    /// Waits for the resources to disappear, and describes those that remain after a timeout.
     pub fn left(&self) -> io::Result<Vec<String>> {
         let start = Instant::now();
         loop {
             let left = self.left_now()?;
-            if left.is_empty() || start.elapsed() > PATIENCE {
+            if left.is_empty() || start.elapsed() > CLEANUP_TIMEOUT {
                 return Ok(left);
             }
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
-    /// What of it is there now, in words; an error if that cannot be seen.
+    /// Describes the resources that still exist.
     pub fn left_now(&self) -> io::Result<Vec<String>> {
         let mut left = Vec::new();
         for pid in &self.pids {
@@ -74,9 +74,9 @@ impl Traces {
         if self.directory.try_exists()? {
             left.push(format!("left behind: directory {}", self.directory.display()));
         }
-        let inhabited = inhabited()?;
-        let still = self.namespaces.intersection(&inhabited);
-        left.extend(still.map(|inode| format!("left behind: a process in network namespace {inode}")));
+        let namespaces_in_use = namespaces_in_use()?;
+        let remaining = self.namespaces.intersection(&namespaces_in_use);
+        left.extend(remaining.map(|inode| format!("left behind: a process in network namespace {inode}")));
         #[cfg(feature = "ebpf")]
         {
             use electrode::inspect::{ObjectKind, still_loaded};
@@ -93,8 +93,8 @@ impl Traces {
     }
 }
 
-/// Network namespaces in which some process lives.
-fn inhabited() -> io::Result<BTreeSet<u64>> {
+/// Returns the network namespaces that contain a process.
+fn namespaces_in_use() -> io::Result<BTreeSet<u64>> {
     let mut found = BTreeSet::new();
     for entry in std::fs::read_dir("/proc")? {
         let entry = entry?;
@@ -103,20 +103,20 @@ fn inhabited() -> io::Result<BTreeSet<u64>> {
         }
         match std::fs::metadata(entry.path().join("ns/net")) {
             Ok(namespace) => drop(found.insert(namespace.ino())),
-            Err(error) if has_ended(&error) => {}
-            // Another user's, and so none that we started.
+            Err(error) if process_is_gone(&error) => {}
+            // The process belongs to another user, so it is not a replica.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             Err(error) => return Err(error),
         }
     }
-    // This process is in one: who finds none has not seen /proc.
+    // At least this process must have been found.
     if found.is_empty() {
         return Err(io::Error::other("/proc shows no process: is it mounted?"));
     }
     Ok(found)
 }
 
-fn has_ended(error: &io::Error) -> bool {
+fn process_is_gone(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(libc::ESRCH)
 }
 
@@ -125,17 +125,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_still_there_is_named() {
+    fn remaining_resources_are_reported() {
         let directory = tempfile::tempdir().unwrap();
-        let mut traces = Traces { directory: directory.path().join("none"), ..Traces::default() };
-        assert!(traces.left_now().unwrap().is_empty());
-        traces.directory = directory.path().to_owned();
-        traces.pids = vec![std::process::id()];
-        traces.namespaces = inhabited().unwrap();
-        let left = traces.left_now().unwrap();
+        let mut resources = Resources { directory: directory.path().join("none"), ..Resources::default() };
+        assert!(resources.left_now().unwrap().is_empty());
+        resources.directory = directory.path().to_owned();
+        resources.pids = vec![std::process::id()];
+        resources.namespaces = namespaces_in_use().unwrap();
+        let left = resources.left_now().unwrap();
         assert!(left.len() >= 3 && left[0].contains("process") && left[1].contains("directory"), "{left:?}");
-        // What cannot be seen is not gone.
-        traces.directory = PathBuf::from("no\0path");
-        assert!(traces.left_now().is_err());
+        // A failed check must not count as a successful cleanup.
+        resources.directory = PathBuf::from("no\0path");
+        assert!(resources.left_now().is_err());
     }
 }

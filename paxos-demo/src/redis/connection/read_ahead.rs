@@ -1,3 +1,5 @@
+//! Buffering of long pipelines.
+//!
 //! Many clients send a whole pipeline before they read a reply. While the replies are stuck, the connection therefore buffers
 //! further requests, without executing them. Beyond the budget for that, it refuses the rest of the pipeline.
 //!
@@ -13,12 +15,12 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 
-use super::{Connection, INPUT_BYTES, PARTING_TIME, WRITE_TIME, part, permits};
+use super::{Connection, INPUT_BYTES, LINGER_TIMEOUT, WRITE_TIMEOUT, close_gracefully, permits};
 use crate::redis::wire::{self, Progress, ProtocolError};
 
 /// A client that reads its replies rarely pauses for this long.
 const READ_AHEAD_AFTER: Duration = Duration::from_millis(20);
-/// The same for a client whose requests have exhausted the budget.
+/// How long to wait for budget before refusing the rest of the pipeline.
 const REFUSE_AFTER: Duration = Duration::from_secs(1);
 const REFUSAL: &[u8] =
     b"-ERR pipeline too long, not executed: send shorter pipelines, or raise --resp-buffers\r\n";
@@ -86,10 +88,10 @@ impl ReadAhead {
         std::future::pending().await
     }
 
-    /// Moves up to `room` bytes to `input`. Returns `false` if nothing is buffered.
-    pub fn take(&mut self, input: &mut BytesMut, room: usize) -> bool {
+    /// Moves up to `limit` bytes to `input`. Returns `false` if nothing is buffered.
+    pub fn take(&mut self, input: &mut BytesMut, limit: usize) -> bool {
         let Some((chunk, _)) = self.chunks.front_mut() else { return false };
-        input.put(Buf::take(&mut *chunk, room));
+        input.put(Buf::take(&mut *chunk, limit));
         if chunk.is_empty() {
             self.chunks.pop_front();
         }
@@ -124,13 +126,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     is_flushed = written == self.output.len();
                     written += bytes?;
                 }
-                () = sleep(if is_flushed { PARTING_TIME } else { WRITE_TIME }) => break,
+                () = sleep(if is_flushed { LINGER_TIMEOUT } else { WRITE_TIMEOUT }) => break,
             }
         }
         if is_flushed {
-            tokio::time::timeout(WRITE_TIME, self.stream.write_all(&REFUSAL.repeat(refused))).await??;
+            tokio::time::timeout(WRITE_TIMEOUT, self.stream.write_all(&REFUSAL.repeat(refused))).await??;
         }
-        part(&mut self.stream).await;
+        close_gracefully(&mut self.stream).await;
         Ok(())
     }
 
@@ -139,9 +141,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let mut count = 0;
         loop {
             if let Some(excess) = &mut self.excess {
-                let (length, is_over) = excess.pass(&self.input)?;
+                let (length, is_complete) = excess.pass(&self.input)?;
                 self.input.advance(length);
-                if !is_over {
+                if !is_complete {
                     return Ok(count);
                 }
             }

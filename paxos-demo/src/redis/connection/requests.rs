@@ -1,4 +1,4 @@
-//! What becomes of each request of a connection.
+//! Dispatches a connection's requests to their handlers.
 
 use std::io;
 
@@ -6,11 +6,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::Connection;
 use super::watch::WatchState;
-use crate::redis::catalog::{self, Entry, How};
-use crate::redis::databases::{Keys, Words, in_database};
+use crate::redis::catalog::{self, Entry, Handler};
+use crate::redis::databases::{KeyPositions, PrefixedArgs, in_database};
 use crate::redis::local::NO_AUTH;
 use crate::redis::optimistic::{self, Step};
-use crate::redis::outcome::{Refusal, Rest};
+use crate::redis::outcome::{Args, Refusal};
 use crate::redis::transaction::{Transaction, WATCHED_MAX};
 use crate::redis::wire::{Reply, short_request};
 use crate::redis::{keys, scripts};
@@ -20,61 +20,62 @@ fn not_in_multi(name: &str) -> Refusal {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Queues the next request if it is a short one of the last command, and there is nothing more to it; its length.
+    /// The fast path for a short request that repeats the previous store command. Returns the request's length if it was queued.
     pub(super) fn queue_short(&mut self, input: &[u8]) -> Option<usize> {
-        let entry = self.last.filter(|_| self.transaction.is_none() && self.client.is_let_in())?;
+        let entry =
+            self.last_command.filter(|_| self.transaction.is_none() && self.client.is_authenticated())?;
         let mut arguments = Default::default();
         let (count, length) = short_request(input, &self.progress, &mut arguments)?;
-        let (name, rest) = arguments[..count].split_first()?;
-        let is_same = name.eq_ignore_ascii_case(entry.name.as_bytes()) && entry.takes(rest);
-        (is_same && self.queue(entry, rest).ok()?).then_some(length)
+        let (name, args) = arguments[..count].split_first()?;
+        let is_same = name.eq_ignore_ascii_case(entry.name.as_bytes()) && entry.has_valid_arity(args);
+        (is_same && self.queue(entry, args).ok()?).then_some(length)
     }
 
-    /// Adds a command of the store to those that wait; false if they have to go first.
-    fn queue(&mut self, entry: &'static Entry, rest: Rest<'_>) -> Result<bool, Refusal> {
-        let How::Store(translate) = entry.how else { return Err(Refusal::Unknown) };
-        self.last = Some(entry);
-        let words = Words::new(self.client.database, entry.keys, rest);
-        let words = words.get();
-        let (command, shape) = translate(&words)?;
+    /// Adds a store command to the pipeline. Returns `false` if the pipeline must be run first.
+    fn queue(&mut self, entry: &'static Entry, args: Args<'_>) -> Result<bool, Refusal> {
+        let Handler::Store(translate) = entry.handler else { return Err(Refusal::Unknown) };
+        self.last_command = Some(entry);
+        let prefixed = PrefixedArgs::new(self.client.database, entry.keys, args);
+        let prefixed = prefixed.get();
+        let (command, shape) = translate(&prefixed)?;
         self.pipeline
             .add(entry.name.into(), &in_database(self.client.database, command), shape)
             .map_err(Refusal::Said)
     }
 
-    /// Answers a request or queues it; false if it is the last one.
-    pub(super) async fn execute(&mut self, name: &str, arguments: Rest<'_>) -> io::Result<bool> {
-        let rest = &arguments[1..];
-        // A web page can have a browser send these, with commands behind them.
+    /// Answers or queues a request. Returns `false` if the connection must close.
+    pub(super) async fn execute(&mut self, name: &str, arguments: Args<'_>) -> io::Result<bool> {
+        let args = &arguments[1..];
+        // Reject HTTP, because a web page could make a browser send commands in a request body.
         if matches!(name, "post" | "host:") {
             return Ok(false);
         }
-        let said = match catalog::find(name, rest) {
-            _ if !self.client.is_let_in() && !matches!(name, "auth" | "hello" | "quit" | "reset") => {
+        let result = match catalog::find(name, args) {
+            _ if !self.client.is_authenticated() && !matches!(name, "auth" | "hello" | "quit" | "reset") => {
                 Err(Refusal::Plain(NO_AUTH))
             }
-            Ok(entry @ Entry { how: How::Store(_), .. }) if self.transaction.is_none() => loop {
-                match self.queue(entry, rest) {
+            Ok(entry @ Entry { handler: Handler::Store(_), .. }) if self.transaction.is_none() => loop {
+                match self.queue(entry, args) {
                     Ok(true) => return Ok(true),
-                    Ok(false) => self.settle().await?,
+                    Ok(false) => self.run_pipeline().await?,
                     Err(refusal) => break Err(refusal),
                 }
             },
             Ok(entry) => {
-                // What was asked before is executed before, and answered in the language of before.
+                // Earlier requests execute first, and their replies use the protocol version from before this one.
                 if !matches!(name, "ping" | "echo" | "select") {
-                    self.settle().await?;
+                    self.run_pipeline().await?;
                 }
-                // On the heap: every request would pay for the room that this takes.
-                let said = Box::pin(self.answer(entry, rest)).await;
-                // Old answers are not good enough for what is watched: it would have changed before.
+                // Boxed, so that this large future does not slow down every request.
+                let result = Box::pin(self.execute_unbatched(entry, args)).await;
+                // Stale reads are unsafe during a WATCH, which would miss changes that preceded it.
                 self.pipeline.read_from(
-                    (self.reads_here && self.watched.keys.is_empty()).then(|| self.client.replica()),
+                    (self.local_reads && self.watched.keys.is_empty()).then(|| self.client.replica()),
                 );
-                if !matches!(entry.how, How::Transaction) && said.is_err() {
-                    self.transaction.iter_mut().for_each(Transaction::spoil);
+                if !matches!(entry.handler, Handler::Transaction) && result.is_err() {
+                    self.transaction.iter_mut().for_each(Transaction::abort);
                 }
-                said
+                result
             }
             Err(_) if name == "exec" => {
                 (self.transaction, self.watched) = Default::default();
@@ -83,64 +84,68 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 ))
             }
             Err(refusal) => {
-                self.transaction.iter_mut().for_each(Transaction::spoil);
+                self.transaction.iter_mut().for_each(Transaction::abort);
                 Err(refusal)
             }
         };
-        if name == "watch" && !rest.is_empty() && self.transaction.is_none() {
-            self.watched.record(said.is_ok());
+        if name == "watch" && !args.is_empty() && self.transaction.is_none() {
+            self.watched.record(result.is_ok());
         }
-        let reply = said.unwrap_or_else(|refusal| Reply::Error(refusal.text(name, arguments)));
+        let reply = result.unwrap_or_else(|refusal| Reply::Error(refusal.text(name, arguments)));
         self.pipeline.answered(&reply, self.client.protocol);
-        // A transaction's answer may be long, and others may wait for its room.
-        if self.pipeline.is_full() || self.pipeline.holds_room() {
-            self.settle().await?;
+        // A transaction's reply can be large, and other connections may be waiting for the budget that it holds.
+        if self.pipeline.is_full() || self.pipeline.holds_budget() {
+            self.run_pipeline().await?;
         }
         Ok(name != "quit")
     }
 
-    /// Answers what does not travel with its neighbours.
-    async fn answer(&mut self, entry: &'static Entry, rest: Rest<'_>) -> Result<Reply, Refusal> {
+    /// Executes a request that cannot be batched with others.
+    async fn execute_unbatched(&mut self, entry: &'static Entry, args: Args<'_>) -> Result<Reply, Refusal> {
         let (name, database) = (entry.name, self.client.database);
-        match (entry.how, &mut self.transaction) {
-            (How::Transaction, _) => self.transact(name, rest).await,
-            (How::Local(run), _) => {
-                self.ask_the_replica(name).await;
-                let reply = run(&mut self.client, rest)?;
+        match (entry.handler, &mut self.transaction) {
+            (Handler::Transaction, _) => self.transact(name, args).await,
+            (Handler::Local(run), _) => {
+                self.refresh_status(name).await;
+                let reply = run(&mut self.client, args)?;
                 match (name, &mut self.transaction) {
                     ("reset" | "quit", _) => {
-                        (self.transaction, self.watched, self.reads_here) = Default::default()
+                        (self.transaction, self.watched, self.local_reads) = Default::default()
                     }
                     ("readonly" | "readwrite", Some(_)) => return Err(not_in_multi(name)),
-                    ("readonly" | "readwrite", None) => self.reads_here = name == "readonly",
+                    ("readonly" | "readwrite", None) => self.local_reads = name == "readonly",
                     (_, Some(transaction)) => return transaction.answered(reply),
                     (_, None) => {}
                 }
                 Ok(reply)
             }
-            (_, Some(transaction)) => transaction.push(database, entry, rest),
-            (How::Walk, None) => keys::answer(&mut self.pipeline, database, rest).await,
-            (How::Script, None) => {
-                let step = scripts::read(
+            (_, Some(transaction)) => transaction.push(database, entry, args),
+            (Handler::KeyScan, None) => keys::execute(&mut self.pipeline, database, args).await,
+            (Handler::Script, None) => {
+                let step = scripts::prepare(
                     &self.scheduler,
                     &mut self.pipeline,
                     self.client.scripts(),
                     database,
                     name,
-                    rest,
+                    args,
                 )
                 .await?;
-                optimistic::one(&self.scheduler, &mut self.pipeline, step).await
+                optimistic::execute_one(&self.scheduler, &mut self.pipeline, step).await
             }
-            (How::Composed(_) | How::Store(_), None) => {
-                optimistic::one(&self.scheduler, &mut self.pipeline, Step::request(database, entry, rest))
-                    .await
+            (Handler::Composed(_) | Handler::Store(_), None) => {
+                optimistic::execute_one(
+                    &self.scheduler,
+                    &mut self.pipeline,
+                    Step::request(database, entry, args),
+                )
+                .await
             }
         }
     }
 
-    /// Finds out what a command tells of it.
-    async fn ask_the_replica(&mut self, name: &str) {
+    /// Fetches the replica's status and database sizes if command `name` reports them.
+    async fn refresh_status(&mut self, name: &str) {
         if self.client.wants_status(name) {
             let status = self.pipeline.status(self.client.replica()).await;
             self.client.take_status(status);
@@ -150,23 +155,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// MULTI and what belongs to it.
-    async fn transact(&mut self, name: &str, rest: Rest<'_>) -> Result<Reply, Refusal> {
+    /// Handles MULTI, EXEC, DISCARD, WATCH and UNWATCH.
+    async fn transact(&mut self, name: &str, args: Args<'_>) -> Result<Reply, Refusal> {
         match (name, &mut self.transaction) {
             ("multi", None) => {
                 self.transaction =
                     Some(Transaction::new(self.client.database, self.pipeline.command_bytes_max()))
             }
             ("multi", Some(_)) => return Err(Refusal::Plain("ERR MULTI calls can not be nested")),
-            ("watch", None) => self.watch(rest).await?,
+            ("watch", None) => self.watch(args).await?,
             ("watch", Some(_)) => return Err(not_in_multi(name)),
             ("unwatch", None) => self.watched = WatchState::default(),
             ("unwatch", Some(transaction)) => return transaction.answered(Reply::OK),
             (_, transaction) => {
-                let none = || Refusal::Said(format!("ERR {} without MULTI", name.to_ascii_uppercase()));
-                let transaction = transaction.take().ok_or_else(none)?;
-                let (before, watched) = (transaction.database, std::mem::take(&mut self.watched));
-                let said = match name {
+                let without_multi =
+                    || Refusal::Said(format!("ERR {} without MULTI", name.to_ascii_uppercase()));
+                let transaction = transaction.take().ok_or_else(without_multi)?;
+                let (previous_database, watched) = (transaction.database, std::mem::take(&mut self.watched));
+                let result = match name {
                     "exec" => match watched.abort() {
                         Some(aborted) => aborted,
                         None => {
@@ -182,21 +188,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     },
                     _ => Ok(Reply::OK),
                 };
-                if !matches!(said, Ok(Reply::Array(_))) {
-                    self.client.database = before;
+                if !matches!(result, Ok(Reply::Array(_))) {
+                    self.client.database = previous_database;
                 }
-                return said;
+                return result;
             }
         }
         Ok(Reply::OK)
     }
 
-    /// From now on EXEC does nothing if one of these keys changes.
-    async fn watch(&mut self, keys: Rest<'_>) -> Result<(), Refusal> {
+    /// Makes the next EXEC fail if any of `keys` changes.
+    async fn watch(&mut self, keys: Args<'_>) -> Result<(), Refusal> {
         if self.watched.keys.len() + keys.len() > WATCHED_MAX {
             return Err(Refusal::Said(format!("ERR a connection can watch at most {WATCHED_MAX} keys")));
         }
-        let keys = Words::new(self.client.database, Keys::All, keys);
+        let keys = PrefixedArgs::new(self.client.database, KeyPositions::All, keys);
         optimistic::watch(&mut self.pipeline, &keys.get(), &mut self.watched.keys).await.map(drop)
     }
 }

@@ -1,4 +1,4 @@
-//! How much work scripts may do: counted in steps, so that a script ends alike on every machine.
+//! The work limit for scripts. It is counted in steps, so that a script ends at the same point on every machine.
 
 use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
@@ -6,25 +6,25 @@ use std::time::{Duration, Instant};
 
 use crate::redis::outcome::Refusal;
 
-/// Instructions of Lua, comparisons of a pattern, and their worth for what commands do.
+/// A step is one Lua instruction or pattern comparison. Commands are charged an equivalent number.
 const STEPS_MAX: u64 = if cfg!(test) { 2_000_000 } else { 100_000_000 };
-/// One instruction may copy megabytes: for such scripts there is the clock.
+/// A time limit is needed too, because one instruction can copy megabytes.
 const TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The same in a round that other requests share.
+/// The limits in a round that is shared with other requests.
 const SHORT_STEPS_MAX: u64 = 100_000;
 const SHORT_TIME_MAX: Duration = Duration::from_millis(20);
 
 /// Shared by all scripts of one request.
 #[derive(Clone)]
-pub struct Budget(Rc<Spent>);
+pub struct Budget(Rc<State>);
 
-struct Spent {
+struct State {
     steps: Cell<u64>,
     steps_max: u64,
-    since: Instant,
+    started: Instant,
     time_max: Duration,
-    end: OnceCell<Refusal>,
+    abort_reason: OnceCell<Refusal>,
 }
 
 impl Default for Budget {
@@ -35,52 +35,52 @@ impl Default for Budget {
 
 impl Budget {
     fn new(steps_max: u64, time_max: Duration) -> Self {
-        Self(Rc::new(Spent {
+        Self(Rc::new(State {
             steps: Cell::new(0),
             steps_max,
-            since: Instant::now(),
+            started: Instant::now(),
             time_max,
-            end: OnceCell::new(),
+            abort_reason: OnceCell::new(),
         }))
     }
 
-    /// For a shared round. A request that exceeds it runs again with the full budget.
+    /// Returns the budget for a shared round. A request that exceeds it runs again with the full budget.
     pub fn short() -> Self {
         Self::new(SHORT_STEPS_MAX, SHORT_TIME_MAX)
     }
 
-    /// Counts steps. Once it has failed it always does.
+    /// Counts steps. After one failure, all further calls fail.
     pub fn spend(&self, steps: u64) -> Result<(), Refusal> {
         self.0.steps.set(self.0.steps.get().saturating_add(steps));
-        if self.left() == 0 {
-            self.end(Refusal::beyond(format_args!("take {STEPS_MAX} steps")));
-        } else if self.0.since.elapsed() > self.0.time_max {
-            self.end(Refusal::beyond(format_args!("run for {} s", TIME_MAX.as_secs())));
+        if self.remaining() == 0 {
+            self.abort(Refusal::limit_exceeded(format_args!("take {STEPS_MAX} steps")));
+        } else if self.0.started.elapsed() > self.0.time_max {
+            self.abort(Refusal::limit_exceeded(format_args!("run for {} s", TIME_MAX.as_secs())));
         }
-        self.0.end.get().cloned().map_or(Ok(()), Err)
+        self.0.abort_reason.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// The same within a function that a script has called.
+    /// Like [`Self::spend`], for native functions that a script calls.
     pub(super) fn charge(&self, steps: u64) -> mlua::Result<()> {
-        self.spend(steps).map_err(|_| over())
+        self.spend(steps).map_err(|_| abort_error())
     }
 
-    pub(super) fn left(&self) -> u64 {
+    pub(super) fn remaining(&self) -> u64 {
         self.0.steps_max.saturating_sub(self.0.steps.get())
     }
 
-    /// Nothing more is done, for this reason, whatever the script catches.
-    pub(super) fn end(&self, reason: Refusal) {
-        self.0.end.get_or_init(|| reason);
+    /// Aborts the script, even if it catches errors.
+    pub(super) fn abort(&self, reason: Refusal) {
+        self.0.abort_reason.get_or_init(|| reason);
     }
 
-    /// What `os.clock` says: the steps so far, as seconds.
+    /// Returns the value of `os.clock`, which is derived from the step count.
     pub(super) fn seconds(&self) -> f64 {
         self.0.steps.get() as f64 / STEPS_MAX as f64 * TIME_MAX.as_secs_f64()
     }
 }
 
-/// What Lua unwinds with. Clients are told the reason instead.
-pub(super) fn over() -> mlua::Error {
+/// Returns the error that unwinds Lua. The client gets the abort reason instead.
+pub(super) fn abort_error() -> mlua::Error {
     mlua::Error::runtime("the script was aborted")
 }

@@ -17,8 +17,8 @@ use crate::redis::outcome::Refusal;
 use crate::redis::sandbox::Sandbox;
 use crate::redis::wire::Reply;
 
-/// How often the budget is looked at, in instructions of Lua.
-const LOOK_EVERY: u32 = 200;
+/// Lua instructions between budget checks.
+const CHECK_INTERVAL: u32 = 200;
 /// An interpreter that has grown beyond one of these is discarded.
 const IDLE_BYTES_MAX: usize = 2 << 20;
 const COMPILED_MAX: usize = 64;
@@ -72,13 +72,13 @@ impl Interpreter {
         };
         let (keys, arguments) = (sequence(lua, &script.keys, text)?, sequence(lua, &script.arguments, text)?);
         // This also restarts the count of instructions.
-        lua.set_hook(HookTriggers::new().every_nth_instruction(LOOK_EVERY), move |lua, _| {
-            if budget.spend(LOOK_EVERY.into()).is_ok() {
+        lua.set_hook(HookTriggers::new().every_nth_instruction(CHECK_INTERVAL), move |lua, _| {
+            if budget.spend(CHECK_INTERVAL.into()).is_ok() {
                 return Ok(VmState::Continue);
             }
-            // Whatever catches that ends at its next instruction.
-            lua.set_hook(HookTriggers::new().every_nth_instruction(1), |_, _| Err(budget::over()))?;
-            Err(budget::over())
+            // If the script catches the error, its next instruction fails again.
+            lua.set_hook(HookTriggers::new().every_nth_instruction(1), |_, _| Err(budget::abort_error()))?;
+            Err(budget::abort_error())
         })?;
         let (result, lacked_memory, is_tainted): (_, bool, bool) = entry.call((&*main, keys, arguments))?;
         Ok(if lacked_memory { (Err(too_large()), true) } else { (from_lua(&result), is_tainted) })

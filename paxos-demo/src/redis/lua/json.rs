@@ -1,23 +1,22 @@
-//! Values of Lua as JSON, and back: `cjson`.
+//! The `cjson` library: conversion between Lua values and JSON.
 
 use mlua::{Lua, LuaString, Table, Value};
 use serde_json::Value as Json;
 
-use super::values::{DEPTH_MAX, TEXT_BYTES_MAX, places, sequence};
+use super::values::{DEPTH_MAX, TEXT_BYTES_MAX, sequence, table_shape};
 
-/// What a script has asked for.
+/// The encoder settings that a script can change.
 #[derive(Copy, Clone)]
 pub struct Options {
-    /// Tables within tables.
+    /// The maximum nesting of tables.
     pub depth_max: usize,
-    /// Also what is no number to JSON is written.
-    pub any_number: bool,
+    /// Whether to encode NaN and infinity, which JSON forbids.
+    pub allow_non_finite: bool,
 }
 
-/// Bytes that are no UTF-8 pass the parser as the characters for private use from this one on.
-const STRAY: u32 = 0x10_fe00;
+/// Invalid UTF-8 bytes pass through the parser as private-use characters, starting at this code point.
+const RAW_BYTE_BASE: u32 = 0x10_fe00;
 
-/// A text of JSON, or what is wrong with it.
 pub fn decode(lua: &Lua, text: &LuaString, depth_max: usize) -> Result<Value, String> {
     if text.as_bytes().len() > TEXT_BYTES_MAX {
         return Err(format!("JSON is limited to {TEXT_BYTES_MAX} bytes"));
@@ -25,18 +24,20 @@ pub fn decode(lua: &Lua, text: &LuaString, depth_max: usize) -> Result<Value, St
     let (bytes, mut text) = (text.as_bytes(), String::new());
     for chunk in bytes.utf8_chunks() {
         text.push_str(chunk.valid());
-        text.extend(chunk.invalid().iter().filter_map(|byte| char::from_u32(STRAY + u32::from(*byte))));
+        text.extend(
+            chunk.invalid().iter().filter_map(|byte| char::from_u32(RAW_BYTE_BASE + u32::from(*byte))),
+        );
     }
     let value = serde_json::from_str(&text).map_err(|error| format!("invalid JSON: {error}"))?;
     read(lua, &value, depth_max, text.len() > bytes.len()).map_err(|error| error.to_string())
 }
 
-fn read(lua: &Lua, value: &Json, depth_max: usize, has_strays: bool) -> mlua::Result<Value> {
+fn read(lua: &Lua, value: &Json, depth_max: usize, has_raw_bytes: bool) -> mlua::Result<Value> {
     let string = |text: &str| {
         let mut bytes = Vec::with_capacity(text.len());
         for character in text.chars() {
-            match u8::try_from(u32::from(character).wrapping_sub(STRAY)) {
-                Ok(byte) if has_strays => bytes.push(byte),
+            match u8::try_from(u32::from(character).wrapping_sub(RAW_BYTE_BASE)) {
+                Ok(byte) if has_raw_bytes => bytes.push(byte),
                 _ => bytes.extend(character.encode_utf8(&mut [0; 4]).bytes()),
             }
         }
@@ -44,22 +45,21 @@ fn read(lua: &Lua, value: &Json, depth_max: usize, has_strays: bool) -> mlua::Re
     };
     match value {
         Json::Null => Ok(Value::NULL),
-        Json::Bool(is) => Ok(Value::Boolean(*is)),
+        Json::Bool(flag) => Ok(Value::Boolean(*flag)),
         Json::Number(number) => Ok(Value::Number(number.as_f64().unwrap_or_default())),
         Json::String(text) => string(text),
         _ if depth_max == 0 => Err(mlua::Error::runtime("Found too many nested data structures")),
-        Json::Array(items) => sequence(lua, items, |lua, item| read(lua, item, depth_max - 1, has_strays)),
+        Json::Array(items) => sequence(lua, items, |lua, item| read(lua, item, depth_max - 1, has_raw_bytes)),
         Json::Object(items) => {
             let table = lua.create_table()?;
             for (key, item) in items {
-                table.raw_set(string(key)?, read(lua, item, depth_max - 1, has_strays)?)?;
+                table.raw_set(string(key)?, read(lua, item, depth_max - 1, has_raw_bytes)?)?;
             }
             Ok(Value::Table(table))
         }
     }
 }
 
-/// A value as JSON, or what is wrong with it.
 pub fn encode(value: &Value, options: Options) -> Result<Vec<u8>, String> {
     let mut json = Vec::new();
     write(value, 0, options, &mut json)?;
@@ -76,8 +76,10 @@ fn write(value: &Value, depth: usize, options: Options, json: &mut Vec<u8>) -> R
         Value::Boolean(true) => json.extend(b"true"),
         Value::Boolean(false) => json.extend(b"false"),
         Value::Integer(number) => json.extend(number.to_string().bytes()),
-        Value::Number(number) if number.is_finite() => json.extend(fourteen_digits(*number).bytes()),
-        Value::Number(number) if options.any_number => json.extend(number.to_string().to_lowercase().bytes()),
+        Value::Number(number) if number.is_finite() => json.extend(format_number(*number).bytes()),
+        Value::Number(number) if options.allow_non_finite => {
+            json.extend(number.to_string().to_lowercase().bytes())
+        }
         Value::Number(_) => return Err("Cannot serialise number: must not be NaN or Inf".into()),
         Value::String(text) => write_string(&text.as_bytes(), json),
         Value::Table(_) if depth >= options.depth_max.min(DEPTH_MAX) => {
@@ -89,9 +91,9 @@ fn write(value: &Value, depth: usize, options: Options, json: &mut Vec<u8>) -> R
     Ok(())
 }
 
-/// An array if it has nothing but places from 1 on, and an object otherwise.
+/// Writes an array if all keys are positive integers, and an object otherwise.
 fn write_table(table: &Table, depth: usize, options: Options, json: &mut Vec<u8>) -> Result<(), String> {
-    let (count, last) = places(table).map_err(|error| error.to_string())?;
+    let (count, last) = table_shape(table).map_err(|error| error.to_string())?;
     let mut separator = None;
     let mut separate = |json: &mut Vec<u8>| json.extend(separator.replace(b','));
     if let Some(last) = last.filter(|last| *last > 0) {
@@ -127,7 +129,7 @@ fn write_table(table: &Table, depth: usize, options: Options, json: &mut Vec<u8>
     Ok(())
 }
 
-/// Bytes that are no UTF-8 stay what they are, as scripts compare them.
+/// Invalid UTF-8 is preserved, because scripts compare the bytes.
 fn write_string(text: &[u8], json: &mut Vec<u8>) {
     json.push(b'"');
     for &byte in text {
@@ -145,8 +147,8 @@ fn write_string(text: &[u8], json: &mut Vec<u8>) {
     json.push(b'"');
 }
 
-/// A number as C's `%.14g` has it.
-fn fourteen_digits(number: f64) -> String {
+/// Formats a number like C's `%.14g`.
+fn format_number(number: f64) -> String {
     let trimmed = |text: &str| match text.contains('.') {
         true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
         false => text.to_owned(),
@@ -162,13 +164,13 @@ fn fourteen_digits(number: f64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::values::word;
+    use super::super::values::to_argument;
     use super::*;
 
-    const PLAIN: Options = Options { depth_max: 1000, any_number: false };
+    const PLAIN: Options = Options { depth_max: 1000, allow_non_finite: false };
 
     #[test]
-    fn numbers_are_written_as_scripts_expect() {
+    fn numbers_are_formatted_like_redis() {
         for (number, json) in [
             (0.0, "0"),
             (-3.0, "-3"),
@@ -179,16 +181,16 @@ mod tests {
             (99_999_999_999_999.0, "99999999999999"),
             (1.5e-7, "1.5e-07"),
         ] {
-            assert_eq!(fourteen_digits(number), json);
+            assert_eq!(format_number(number), json);
         }
-        let words = [(1e15, "1000000000000000"), (0.1, "0.1"), (-0.5, "-0.5")];
-        for (number, text) in words {
-            assert_eq!(word(&Value::Number(number)).unwrap(), text.as_bytes());
+        let arguments = [(1e15, "1000000000000000"), (0.1, "0.1"), (-0.5, "-0.5")];
+        for (number, text) in arguments {
+            assert_eq!(to_argument(&Value::Number(number)).unwrap(), text.as_bytes());
         }
     }
 
     #[test]
-    fn json_is_what_cjson_makes_of_it() {
+    fn encoding_matches_cjson() {
         let lua = Lua::new();
         for (source, json) in [
             ("{1, 2, 'x'}", r#"[1,2,"x"]"#),
@@ -202,7 +204,7 @@ mod tests {
             let value: Value = lua.load(source).eval().unwrap();
             assert_eq!(String::from_utf8_lossy(&encode(&value, PLAIN).unwrap()), json, "{source}");
         }
-        for (source, said) in [
+        for (source, expected) in [
             ("(function() local t = {} t[1] = t return t end)()", "excessive depth"),
             ("(function() local t = {} for _ = 1, 60 do t = {t, t} end return t end)()", "is limited to"),
             ("{[100000000] = 1}", "sparse"),
@@ -211,7 +213,7 @@ mod tests {
         ] {
             let value: Value = lua.load(source).eval().unwrap();
             let error = encode(&value, PLAIN).unwrap_err();
-            assert!(error.contains(said), "{source}: {error}");
+            assert!(error.contains(expected), "{source}: {error}");
         }
     }
 }

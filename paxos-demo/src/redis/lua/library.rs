@@ -1,4 +1,4 @@
-//! What scripts find besides Lua itself: `prelude.lua` and the libraries in `extras.lua`, over one function of ours.
+//! The Redis script environment. `prelude.lua` and `extras.lua` implement it on top of one native function.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use mlua::chunk::ChunkMode;
 use mlua::{FromLuaMulti, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
 
-use super::values::{to_lua, word};
+use super::values::{to_argument, to_lua};
 use super::{Budget, compile, first_line, json, msgpack, patterns};
 use crate::redis::catalog;
 use crate::redis::outcome::Refusal;
@@ -15,20 +15,20 @@ use crate::redis::sandbox::Sandbox;
 use crate::redis::script_cache::hash_of;
 use crate::redis::wire::{REQUEST_BYTES_MAX, Reply};
 
-/// What a command is worth in steps, and how many of its bytes are worth one.
+/// A command costs this many steps, plus one per `STEP_BYTES` of its reply.
 const COMMAND_STEPS: u64 = 100;
 const STEP_BYTES: usize = 16;
 
-static PRELUDE: Part = Part::new(include_str!("prelude.lua"));
-static EXTRAS: Part = Part::new(include_str!("extras.lua"));
+static PRELUDE: Builtin = Builtin::new(include_str!("prelude.lua"));
+static EXTRAS: Builtin = Builtin::new(include_str!("extras.lua"));
 
-/// Lua of our own, which is compiled once.
-struct Part {
+/// Built-in Lua code, compiled on first use.
+struct Builtin {
     source: &'static str,
     compiled: OnceLock<Vec<u8>>,
 }
 
-impl Part {
+impl Builtin {
     const fn new(source: &'static str) -> Self {
         Self { source, compiled: OnceLock::new() }
     }
@@ -36,13 +36,17 @@ impl Part {
     fn load(&self, lua: &Lua) -> mlua::Result<Function> {
         let compile = || {
             let lua = Lua::new();
-            lua.load(self.source).set_name("=library").into_function().expect("it is Lua").dump(true)
+            lua.load(self.source)
+                .set_name("=library")
+                .into_function()
+                .expect("built-in code compiles")
+                .dump(true)
         };
         lua.load(&self.compiled.get_or_init(compile)[..]).set_mode(ChunkMode::Binary).into_function()
     }
 }
 
-/// What the running script works on.
+/// The state of the running script.
 #[derive(Default)]
 pub struct Context {
     pub sandbox: Sandbox,
@@ -52,7 +56,7 @@ pub struct Context {
 /// Returns the function that runs a script.
 pub fn open(lua: &Lua, context: &Rc<RefCell<Context>>) -> mlua::Result<Function> {
     let context = Rc::clone(context);
-    // It returns what is wrong, or nil and its results: an error that it raised would be no string to a script that catches it.
+    // Return an error message, or nil and the results. A raised error would not reach `pcall` as a string.
     let native = lua.create_function(move |lua, (name, arguments): (LuaString, MultiValue)| {
         let Context { sandbox, budget } = &mut *context.borrow_mut();
         match call(lua, &name.as_bytes(), arguments, sandbox, budget) {
@@ -64,8 +68,8 @@ pub fn open(lua: &Lua, context: &Rc<RefCell<Context>>) -> mlua::Result<Function>
     PRELUDE.load(lua)?.call((native, Value::NULL, EXTRAS.load(lua)?))
 }
 
-/// Calls `run` with arguments of its types.
-fn with<A: FromLuaMulti, R: IntoLuaMulti>(
+/// Converts the Lua arguments, calls `run` and converts its results.
+fn call_typed<A: FromLuaMulti, R: IntoLuaMulti>(
     (lua, arguments): (&Lua, MultiValue),
     run: impl FnOnce(A) -> mlua::Result<R>,
 ) -> mlua::Result<MultiValue> {
@@ -80,55 +84,55 @@ fn call(
     budget: &Budget,
 ) -> mlua::Result<MultiValue> {
     budget.charge(1)?;
-    let given = (lua, arguments);
+    let lua_args = (lua, arguments);
     match name {
-        b"command" => with(given, |(words, count)| {
+        b"command" => call_typed(lua_args, |(args, count)| {
             let reply =
-                command(sandbox, &words, count).unwrap_or_else(|refusal| Reply::Error(refusal.text("", &[])));
-            sandbox.check_size().unwrap_or_else(|reason| budget.end(reason));
+                command(sandbox, &args, count).unwrap_or_else(|refusal| Reply::Error(refusal.text("", &[])));
+            sandbox.check_size().unwrap_or_else(|reason| budget.abort(reason));
             budget.charge(COMMAND_STEPS + (reply.bytes() / STEP_BYTES) as u64)?;
             to_lua(lua, &reply)
         }),
-        b"sha1hex" => with(given, |text: LuaString| Ok(hash_of(&text.as_bytes()))),
-        b"random" => with(given, |()| Ok(sandbox.random().f64())),
-        b"randomseed" => with(given, |seed: f64| {
+        b"sha1hex" => call_typed(lua_args, |text: LuaString| Ok(hash_of(&text.as_bytes()))),
+        b"random" => call_typed(lua_args, |()| Ok(sandbox.random().f64())),
+        b"randomseed" => call_typed(lua_args, |seed: f64| {
             sandbox.random().seed(seed.to_bits());
             Ok(())
         }),
-        b"clock" => with(given, |()| Ok(budget.seconds())),
-        b"compile" => with(given, |source: LuaString| compile(lua, &source.as_bytes())),
-        b"find" => with(given, |arguments| patterns::find(lua, budget, arguments)),
-        b"to json" => with(given, |(value, depth_max, any_number)| {
-            let options = json::Options { depth_max, any_number };
+        b"clock" => call_typed(lua_args, |()| Ok(budget.seconds())),
+        b"compile" => call_typed(lua_args, |source: LuaString| compile(lua, &source.as_bytes())),
+        b"find" => call_typed(lua_args, |arguments| patterns::find(lua, budget, arguments)),
+        b"to json" => call_typed(lua_args, |(value, depth_max, any_number)| {
+            let options = json::Options { depth_max, allow_non_finite: any_number };
             lua.create_string(json::encode(&value, options).map_err(mlua::Error::runtime)?)
         }),
-        b"from json" => {
-            with(given, |(text, depth_max)| json::decode(lua, &text, depth_max).map_err(mlua::Error::runtime))
-        }
-        b"to msgpack" => with(given, |value| lua.create_string(msgpack::encode(&value)?)),
-        b"from msgpack" => {
-            with(given, |(bytes, offset): (LuaString, _)| msgpack::decode(lua, &bytes.as_bytes(), offset))
-        }
-        b"and" => with(given, |(a, b): (i32, i32)| Ok(a & b)),
-        _ => unreachable!("the libraries ask for nothing else"),
+        b"from json" => call_typed(lua_args, |(text, depth_max)| {
+            json::decode(lua, &text, depth_max).map_err(mlua::Error::runtime)
+        }),
+        b"to msgpack" => call_typed(lua_args, |value| lua.create_string(msgpack::encode(&value)?)),
+        b"from msgpack" => call_typed(lua_args, |(bytes, offset): (LuaString, _)| {
+            msgpack::decode(lua, &bytes.as_bytes(), offset)
+        }),
+        b"and" => call_typed(lua_args, |(a, b): (i32, i32)| Ok(a & b)),
+        _ => unreachable!("unknown native function"),
     }
 }
 
-/// Executes what `redis.call` was given.
-fn command(sandbox: &mut Sandbox, given: &Table, count: usize) -> Result<Reply, Refusal> {
-    let (mut words, mut bytes) = (Vec::new(), 0);
+/// Executes the command of a `redis.call`.
+fn command(sandbox: &mut Sandbox, lua_args: &Table, count: usize) -> Result<Reply, Refusal> {
+    let (mut args, mut bytes) = (Vec::new(), 0);
     for at in 1..=count {
-        let word = given.raw_get(at).ok().as_ref().and_then(word);
-        let word =
-            word.ok_or(Refusal::Plain("ERR Lua redis lib command arguments must be strings or integers"))?;
-        bytes += word.len();
+        let arg = lua_args.raw_get(at).ok().as_ref().and_then(to_argument);
+        let arg =
+            arg.ok_or(Refusal::Plain("ERR Lua redis lib command arguments must be strings or integers"))?;
+        bytes += arg.len();
         if bytes > REQUEST_BYTES_MAX {
             return Err(Refusal::Said(format!("ERR a command is limited to {REQUEST_BYTES_MAX} bytes")));
         }
-        words.push(word);
+        args.push(arg);
     }
-    let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-    let (name, rest) = words
+    let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+    let (name, rest) = args
         .split_first()
         .ok_or(Refusal::Plain("ERR Please specify at least one argument for this redis lib call"))?;
     match catalog::find(&String::from_utf8_lossy(name).to_lowercase(), rest) {

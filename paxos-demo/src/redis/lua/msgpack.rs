@@ -1,25 +1,25 @@
-//! Values of Lua as MessagePack, and back: `cmsgpack`.
+//! The `cmsgpack` library: conversion between Lua values and MessagePack.
 
 use mlua::{Error, Lua, Result, Table, Value};
 use rmp::{Marker, decode as read, encode as write};
 
-use super::values::{DEPTH_MAX, TEXT_BYTES_MAX, places};
+use super::values::{DEPTH_MAX, TEXT_BYTES_MAX, table_shape};
 
-/// Tables that are deeper within others are written as nil, which ends those that hold themselves.
+/// Deeper tables are encoded as nil, which also terminates cycles.
 const NESTING_MAX: usize = 16;
 
 pub fn encode(value: &Value) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    put(value, 0, &mut bytes)?;
+    write_value(value, 0, &mut bytes)?;
     Ok(bytes)
 }
 
-fn put(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<()> {
+fn write_value(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<()> {
     if out.len() > TEXT_BYTES_MAX {
         return Err(Error::runtime(format!("MessagePack is limited to {TEXT_BYTES_MAX} bytes")));
     }
     match *value {
-        Value::Boolean(is) => return Ok(write::write_bool(out, is)?),
+        Value::Boolean(flag) => return Ok(write::write_bool(out, flag)?),
         Value::Integer(number) => write::write_sint(out, number).map(drop),
         Value::Number(number) if f64::from(number as f32) == number => write::write_f32(out, number as f32),
         Value::Number(number) => write::write_f64(out, number),
@@ -27,26 +27,26 @@ fn put(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<()> {
             let text = text.as_bytes();
             write::write_str_len(out, text.len() as u32).map(|_| out.extend_from_slice(&text))
         }
-        Value::Table(ref table) if depth < NESTING_MAX => return put_table(table, depth + 1, out),
+        Value::Table(ref table) if depth < NESTING_MAX => return write_table(table, depth + 1, out),
         _ => return Ok(write::write_nil(out)?),
     }
     .map_err(Error::external)
 }
 
-fn put_table(table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<()> {
-    let (count, last) = places(table)?;
+fn write_table(table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<()> {
+    let (count, last) = table_shape(table)?;
     if last == Some(count) {
         write::write_array_len(out, count as u32).map_err(Error::external)?;
-        return (1..=count).try_for_each(|at| put(&table.raw_get(at)?, depth, out));
+        return (1..=count).try_for_each(|at| write_value(&table.raw_get(at)?, depth, out));
     }
     write::write_map_len(out, count as u32).map_err(Error::external)?;
-    table.for_each(|key, value| put(&key, depth, out).and_then(|()| put(&value, depth, out)))
+    table.for_each(|key, value| write_value(&key, depth, out).and_then(|()| write_value(&value, depth, out)))
 }
 
-/// The value at an offset, and the offset of the next one.
+/// Decodes the value at `offset`, and returns it with the offset of the next one.
 pub fn decode(lua: &Lua, bytes: &[u8], offset: usize) -> Result<(Value, usize)> {
     let mut rest = bytes.get(offset..).unwrap_or_default();
-    let value = take(lua, &mut rest, 0)?;
+    let value = read_value(lua, &mut rest, 0)?;
     Ok((value, bytes.len() - rest.len()))
 }
 
@@ -54,7 +54,7 @@ fn missing<E>(_: E) -> Error {
     Error::runtime("Missing bytes in input.")
 }
 
-fn take(lua: &Lua, rest: &mut &[u8], depth: usize) -> Result<Value> {
+fn read_value(lua: &Lua, rest: &mut &[u8], depth: usize) -> Result<Value> {
     let string = |length: u32, rest: &mut &[u8]| {
         let text = rest.split_off(..length as usize).ok_or_else(|| missing(()))?;
         lua.create_string(text).map(Value::String)
@@ -74,14 +74,14 @@ fn take(lua: &Lua, rest: &mut &[u8], depth: usize) -> Result<Value> {
         Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => {
             let table = lua.create_table()?;
             for at in 1..=read::read_array_len(rest).map_err(missing)? {
-                table.raw_set(at, take(lua, rest, depth + 1)?)?;
+                table.raw_set(at, read_value(lua, rest, depth + 1)?)?;
             }
             Value::Table(table)
         }
         Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => {
             let table = lua.create_table()?;
             for _ in 0..read::read_map_len(rest).map_err(missing)? {
-                table.raw_set(take(lua, rest, depth + 1)?, take(lua, rest, depth + 1)?)?;
+                table.raw_set(read_value(lua, rest, depth + 1)?, read_value(lua, rest, depth + 1)?)?;
             }
             Value::Table(table)
         }

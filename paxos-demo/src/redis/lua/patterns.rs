@@ -1,5 +1,6 @@
-//! Patterns of Lua 5.1, in counted steps and bounded depth. Lua's own matcher has neither: a short pattern keeps its thread for years,
-//! and a long one overflows its stack, which ends the process.
+//! Lua 5.1 pattern matching with bounded steps and depth.
+//!
+//! Lua's own matcher has no bounds: a short pattern can run for years, and a long one overflows the stack and kills the process.
 
 use std::ops::Range;
 
@@ -7,12 +8,12 @@ use mlua::{IntoLua, Lua, LuaString, MultiValue, Value};
 
 use super::Budget;
 
-/// Repetitions and captures in one pattern.
+/// The recursion limit. Each repetition or capture takes one level.
 const DEPTH_MAX: u32 = 200;
 const CAPTURES_MAX: usize = 32;
 const SPECIAL: &[u8] = b"^$*+?.([%-";
 
-/// Where a match ends, or what is wrong with the pattern.
+/// The end of a match, if any, or an error message.
 type Matched = Result<Option<usize>, &'static str>;
 
 #[derive(Clone)]
@@ -28,24 +29,24 @@ struct Search<'a> {
     steps_left: u64,
 }
 
-/// The first match behind an offset: its first and last place, counted from 1, and its captures; or nil.
+/// Finds the first match at or after `from`. Returns its 1-based start and end followed by its captures, or nil.
 pub fn find(
     lua: &Lua,
     budget: &Budget,
-    (text, pattern, from, how): (LuaString, LuaString, usize, String),
+    (text, pattern, from, mode): (LuaString, LuaString, usize, String),
 ) -> mlua::Result<MultiValue> {
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-    let mut search = Search { text: &text, captures: Vec::new(), steps_left: budget.left() };
-    let found = if how == "plain" || how == "find" && !pattern.iter().any(|byte| SPECIAL.contains(byte)) {
+    let mut search = Search { text: &text, captures: Vec::new(), steps_left: budget.remaining() };
+    let found = if mode == "plain" || mode == "find" && !pattern.iter().any(|byte| SPECIAL.contains(byte)) {
         let at = text.get(from..).and_then(|rest| memchr::memmem::find(rest, &pattern));
         Ok(at.map(|at| from + at..from + at + pattern.len()))
     } else {
-        match pattern.strip_prefix(b"^").filter(|_| how != "unanchored") {
-            Some(pattern) => search.first(from..from.min(text.len()) + 1, pattern),
-            None => search.first(from..text.len() + 1, &pattern),
+        match pattern.strip_prefix(b"^").filter(|_| mode != "unanchored") {
+            Some(pattern) => search.find_first(from..from.min(text.len()) + 1, pattern),
+            None => search.find_first(from..text.len() + 1, &pattern),
         }
     };
-    budget.charge(budget.left() - search.steps_left)?;
+    budget.charge(budget.remaining() - search.steps_left)?;
     let Some(found) = found.map_err(mlua::Error::runtime)? else { return Ok(vec![Value::Nil].into()) };
     let captures = search.captures.into_iter().map(|capture| match capture {
         Capture::Closed(range) => lua.create_string(&text[range]).map(Value::String),
@@ -56,9 +57,13 @@ pub fn find(
 }
 
 impl Search<'_> {
-    fn first(&mut self, starts: Range<usize>, pattern: &[u8]) -> Result<Option<Range<usize>>, &'static str> {
+    fn find_first(
+        &mut self,
+        starts: Range<usize>,
+        pattern: &[u8],
+    ) -> Result<Option<Range<usize>>, &'static str> {
         for start in starts {
-            if let Some(end) = self.rest(start, pattern, 0)? {
+            if let Some(end) = self.match_here(start, pattern, 0)? {
                 return Ok(Some(start..end));
             }
         }
@@ -70,8 +75,8 @@ impl Search<'_> {
         if self.steps_left == 0 { Err("too many steps") } else { Ok(()) }
     }
 
-    /// Matches all of `pattern` at `at`. If it does not, the captures are as they were.
-    fn rest(&mut self, mut at: usize, mut pattern: &[u8], depth: u32) -> Matched {
+    /// Matches all of `pattern` at `at`. A mismatch leaves the captures unchanged.
+    fn match_here(&mut self, mut at: usize, mut pattern: &[u8], depth: u32) -> Matched {
         if depth > DEPTH_MAX {
             return Err("pattern too complex");
         }
@@ -89,19 +94,19 @@ impl Search<'_> {
                 [b'%', b'f', b'[', ..] => {
                     let (set, rest) = split_class(&pattern[2..])?;
                     self.spend(set.len())?;
-                    let [before, here] =
-                        [at.wrapping_sub(1), at].map(|at| has(set, self.text.get(at).copied().unwrap_or(0)));
+                    let [before, here] = [at.wrapping_sub(1), at]
+                        .map(|at| class_matches(set, self.text.get(at).copied().unwrap_or(0)));
                     ((here && !before).then_some(at), rest)
                 }
                 [b'%', b'f', ..] => return Err("missing '[' after '%f' in pattern"),
                 [b'%', digit @ b'0'..=b'9', rest @ ..] => {
-                    (self.again(at, digit.wrapping_sub(b'1').into())?, rest)
+                    (self.back_reference(at, digit.wrapping_sub(b'1').into())?, rest)
                 }
                 _ => match split_class(pattern)? {
-                    (class, [how @ (b'?' | b'*' | b'+' | b'-'), rest @ ..]) => {
-                        return self.repeat(at, class, *how, rest, depth);
+                    (class, [quantifier @ (b'?' | b'*' | b'+' | b'-'), rest @ ..]) => {
+                        return self.repeat(at, class, *quantifier, rest, depth);
                     }
-                    (class, rest) => (self.is_at(at, class)?.then_some(at + 1), rest),
+                    (class, rest) => (self.matches_at(at, class)?.then_some(at + 1), rest),
                 },
             };
             let Some(next) = next else { return Ok(None) };
@@ -109,27 +114,27 @@ impl Search<'_> {
         }
     }
 
-    fn is_at(&mut self, at: usize, class: &[u8]) -> Result<bool, &'static str> {
+    fn matches_at(&mut self, at: usize, class: &[u8]) -> Result<bool, &'static str> {
         self.spend(class.len())?;
-        Ok(self.text.get(at).is_some_and(|byte| has(class, *byte)))
+        Ok(self.text.get(at).is_some_and(|byte| class_matches(class, *byte)))
     }
 
-    fn repeat(&mut self, at: usize, class: &[u8], how: u8, rest: &[u8], depth: u32) -> Matched {
+    fn repeat(&mut self, at: usize, class: &[u8], quantifier: u8, rest: &[u8], depth: u32) -> Matched {
         let mut end = at;
-        if how == b'-' {
+        if quantifier == b'-' {
             loop {
-                let found = self.rest(end, rest, depth + 1)?;
-                if found.is_some() || !self.is_at(end, class)? {
+                let found = self.match_here(end, rest, depth + 1)?;
+                if found.is_some() || !self.matches_at(end, class)? {
                     return Ok(found);
                 }
                 end += 1;
             }
         }
-        while (how != b'?' || end == at) && self.is_at(end, class)? {
+        while (quantifier != b'?' || end == at) && self.matches_at(end, class)? {
             end += 1;
         }
-        let mut ends = (at + usize::from(how == b'+')..=end).rev();
-        ends.find_map(|end| self.rest(end, rest, depth + 1).transpose()).transpose()
+        let mut ends = (at + usize::from(quantifier == b'+')..=end).rev();
+        ends.find_map(|end| self.match_here(end, rest, depth + 1).transpose()).transpose()
     }
 
     fn open(&mut self, capture: Capture, at: usize, rest: &[u8], depth: u32) -> Matched {
@@ -137,7 +142,7 @@ impl Search<'_> {
             return Err("too many captures");
         }
         self.captures.push(capture);
-        let found = self.rest(at, rest, depth + 1)?;
+        let found = self.match_here(at, rest, depth + 1)?;
         self.captures.pop_if(|_| found.is_none());
         Ok(found)
     }
@@ -149,15 +154,14 @@ impl Search<'_> {
         });
         let (number, start) = open.ok_or("invalid pattern capture")?;
         self.captures[number] = Capture::Closed(start..at);
-        let found = self.rest(at, rest, depth + 1)?;
+        let found = self.match_here(at, rest, depth + 1)?;
         if found.is_none() {
             self.captures[number] = Capture::Open(start);
         }
         Ok(found)
     }
 
-    /// What a capture holds, once more.
-    fn again(&mut self, at: usize, number: usize) -> Matched {
+    fn back_reference(&mut self, at: usize, number: usize) -> Matched {
         match self.captures.get(number).cloned() {
             Some(Capture::Closed(range)) => {
                 self.spend(range.len())?;
@@ -185,13 +189,13 @@ impl Search<'_> {
     }
 }
 
-/// What stands for one byte at the front of a pattern, and the rest.
+/// Splits a pattern after its first character class.
 fn split_class(pattern: &[u8]) -> Result<(&[u8], &[u8]), &'static str> {
     match pattern {
         [b'%'] => Err("malformed pattern (ends with '%')"),
         [b'%', ..] => Ok(pattern.split_at(2)),
         [b'[', set @ ..] => {
-            // The first of a set may be a bracket.
+            // A `]` at the start of a set is a literal.
             let mut at = 1 + usize::from(set.starts_with(b"^"));
             while let Some(byte) = pattern.get(at) {
                 at += 1 + usize::from(*byte == b'%');
@@ -205,10 +209,10 @@ fn split_class(pattern: &[u8]) -> Result<(&[u8], &[u8]), &'static str> {
     }
 }
 
-fn has(class: &[u8], byte: u8) -> bool {
+fn class_matches(class: &[u8], byte: u8) -> bool {
     match class {
         [b'.'] => true,
-        [b'%', letter] => is_of_kind(*letter, byte),
+        [b'%', letter] => matches_escape(*letter, byte),
         [b'[', b'^', set @ .., _] => !is_in_set(set, byte),
         [b'[', set @ .., _] => is_in_set(set, byte),
         _ => class == [byte],
@@ -220,16 +224,16 @@ fn is_in_set(mut set: &[u8], byte: u8) -> bool {
     while !found {
         (found, set) = match set {
             [] => break,
-            [b'%', letter, rest @ ..] => (is_of_kind(*letter, byte), rest),
+            [b'%', letter, rest @ ..] => (matches_escape(*letter, byte), rest),
             [low, b'-', high, rest @ ..] => ((*low..=*high).contains(&byte), rest),
-            [one, rest @ ..] => (*one == byte, rest),
+            [literal, rest @ ..] => (*literal == byte, rest),
         };
     }
     found
 }
 
-fn is_of_kind(letter: u8, byte: u8) -> bool {
-    let is = match letter.to_ascii_lowercase() {
+fn matches_escape(letter: u8, byte: u8) -> bool {
+    let in_class = match letter.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),
         b'c' => byte.is_ascii_control(),
         b'd' => byte.is_ascii_digit(),
@@ -242,5 +246,5 @@ fn is_of_kind(letter: u8, byte: u8) -> bool {
         b'z' => byte == 0,
         _ => return letter == byte,
     };
-    is != letter.is_ascii_uppercase()
+    in_class != letter.is_ascii_uppercase()
 }

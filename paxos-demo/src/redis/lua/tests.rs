@@ -1,15 +1,17 @@
+//! Tests of the Lua environment.
+
 use proptest::prelude::*;
 
 use super::*;
 use crate::store::KvStore;
 
-/// What comes of a script whose keys are `n`, which is 5, and `k`, which is not there, in the op of a turn.
-fn ran_in(turn: Option<u64>, source: &str) -> (Result<Reply, Refusal>, Sandbox) {
+/// Runs a script with two declared keys: `n`, which holds 5, and `k`, which is missing.
+fn run_script(seed: Option<u64>, source: &str) -> (Result<Reply, Refusal>, Sandbox) {
     let mut store = KvStore::at(1234);
     store.set(b"n", b"5", None);
     let keys = [b"n".to_vec(), b"k".to_vec()];
     let mut sandbox = Sandbox::new(store, keys.clone().into(), Default::default());
-    sandbox.begin_request(turn, false);
+    sandbox.begin_request(seed, false);
     let script = Script {
         source: source.as_bytes().into(),
         database: 0,
@@ -32,11 +34,11 @@ fn show(reply: &Reply) -> String {
 }
 
 fn reply(source: &str) -> String {
-    show(&ran_in(Some(1), source).0.unwrap())
+    show(&run_script(Some(1), source).0.unwrap())
 }
 
 #[test]
-fn values_are_told_as_redis_tells_them() {
+fn return_values_convert_like_redis() {
     for (source, expected) in [
         ("return {3.99, 'x', true, false}", "[:3 x :1 Null]"),
         ("local x", "Null"),
@@ -51,7 +53,7 @@ fn values_are_told_as_redis_tells_them() {
         ("return redis.error_reply('MY own')", "-MY own"),
         ("#!lua\nreturn {KEYS[1], ARGV[1], #KEYS}", "[n 7 :2]"),
         ("return redis.sha1hex('')", "da39a3ee5e6b4b0d3255bfef95601890afd80709"),
-        ("return {xpcall(error, function() return 'told' end)}", "[Null told]"),
+        ("return {xpcall(error, function() return 'out' end)}", "[Null out]"),
         ("return loadstring('return ARGV[1]')()", "7"),
         ("return math.random(7, 7) + math.random(1)", ":8"),
         ("redis.call('set', 'k', 0.1) return redis.call('get', 'k')", "0.1"),
@@ -63,7 +65,7 @@ fn values_are_told_as_redis_tells_them() {
 }
 
 #[test]
-fn libraries_are_those_of_redis() {
+fn libraries_match_redis() {
     for (source, expected) in [
         ("cjson.decode('{\"a\":[1,\"b\"]}').a[2]", "b"),
         ("cjson.decode('1700000000.1428571') == 1700000000.1428571", ":1"),
@@ -96,22 +98,26 @@ fn libraries_are_those_of_redis() {
 }
 
 #[test]
-fn time_and_random_numbers_are_those_of_the_op() {
+fn time_and_random_numbers_come_from_op() {
     assert_eq!(reply("return redis.call('time')"), "[1 234000]");
     let number =
-        |turn, first| ran_in(Some(turn), &format!("{first} return math.random() .. ' ' .. os.clock()")).0;
+        |seed, setup| run_script(Some(seed), &format!("{setup} return math.random() .. ' ' .. os.clock()")).0;
     assert_eq!(number(1, ""), number(1, ""));
     assert_ne!(number(1, ""), number(2, ""));
     assert_eq!(number(1, "math.randomseed(7)"), number(2, "math.randomseed(7)"));
-    for (source, takes_one) in
+    for (source, needs_op) in
         [("math.random()", true), ("redis.call('time')", true), ("redis.call('get', 'n')", false)]
     {
-        assert_eq!(ran_in(None, source).1.take_needs().is_some_and(|needs| needs.op), takes_one, "{source}");
+        assert_eq!(
+            run_script(None, source).1.take_needs().is_some_and(|needs| needs.op),
+            needs_op,
+            "{source}"
+        );
     }
 }
 
 #[test]
-fn commands_see_what_was_written_before() {
+fn commands_see_earlier_writes() {
     let source = "redis.call('set', 'k', ARGV[1], 'PX', 500)
         redis.pcall('incrby', 'k', 'x')
         return {redis.call('INCR', KEYS[1]), redis.call('get', 'k'), redis.call('pttl', 'k'), redis.call('get', 'n')}";
@@ -119,12 +125,12 @@ fn commands_see_what_was_written_before() {
 }
 
 #[test]
-fn an_error_ends_a_script_that_does_not_catch_it() {
-    let (first, error) = ("redis.call('set', 'k', 'x')", "ERR value is not an integer or out of range");
-    assert_eq!(reply(&format!("{first} redis.call('incr', 'k')")), format!("-{error}"));
-    assert_eq!(reply(&format!("{first} return redis.pcall('incr', 'k').err")), error);
-    assert_eq!(reply(&format!("{first} return select(2, pcall(redis.call, 'incr', 'k'))")), error);
-    for (source, said) in [
+fn uncaught_error_ends_script() {
+    let (setup, error) = ("redis.call('set', 'k', 'x')", "ERR value is not an integer or out of range");
+    assert_eq!(reply(&format!("{setup} redis.call('incr', 'k')")), format!("-{error}"));
+    assert_eq!(reply(&format!("{setup} return redis.pcall('incr', 'k').err")), error);
+    assert_eq!(reply(&format!("{setup} return select(2, pcall(redis.call, 'incr', 'k'))")), error);
+    for (source, expected) in [
         ("redis.call('lpush', 'k', 1)", "lists are not supported"),
         ("redis.call('get')", "Wrong number of args"),
         ("redis.call('multi')", "not allowed from script"),
@@ -145,7 +151,10 @@ fn an_error_ends_a_script_that_does_not_catch_it() {
         ("assert(loadstring(string.dump(function() end)))", "binary chunk"),
     ] {
         let text = reply(source);
-        assert!(text.starts_with("-ERR") && text.contains(said) && !text.contains('\n'), "{source}: {text}");
+        assert!(
+            text.starts_with("-ERR") && text.contains(expected) && !text.contains('\n'),
+            "{source}: {text}"
+        );
     }
     for name in "io require package debug dofile load loadfile print coroutine newproxy".split(' ') {
         assert!(reply(&format!("return {name}")).contains("nonexistent global"), "{name}");
@@ -153,13 +162,13 @@ fn an_error_ends_a_script_that_does_not_catch_it() {
 }
 
 #[test]
-fn keys_that_were_not_named_are_asked_for_together() {
-    let needs = ran_in(Some(1), "for i = 1, 500 do redis.call('incr', i) end").1.take_needs().unwrap();
+fn undeclared_keys_are_collected_in_one_run() {
+    let needs = run_script(Some(1), "for i = 1, 500 do redis.call('incr', i) end").1.take_needs().unwrap();
     assert_eq!(needs.keys.len(), 500);
 }
 
 #[test]
-fn what_goes_beyond_a_limit_is_refused_whole() {
+fn exceeding_limit_applies_nothing() {
     for source in [
         "local s = ('x'):rep(1000) while true do s = s .. s end",
         "while true do end",
@@ -172,16 +181,16 @@ fn what_goes_beyond_a_limit_is_refused_whole() {
         "while true do pcall(redis.call, 'set', 'k', 'x') end",
         "local long = ('x'):rep(1000000) for i = 1, 100 do pcall(redis.call, 'set', i, long) end",
     ] {
-        let ended = ran_in(Some(1), source).0;
+        let result = run_script(Some(1), source).0;
         assert!(
-            matches!(&ended, Err(Refusal::Said(text)) if text.ends_with("nothing was applied")),
-            "{source}: {ended:?}"
+            matches!(&result, Err(Refusal::Said(text)) if text.ends_with("nothing was applied")),
+            "{source}: {result:?}"
         );
     }
 }
 
 #[test]
-fn a_script_leaves_nothing_for_the_next_one() {
+fn scripts_do_not_leak_state() {
     const PROBE: &str = "local function has(get) local ok, value = pcall(get) return tostring(ok and value or false) end
         local seen = {redis.call('get', 'k') == false, cjson.encode_max_depth(), #KEYS, #ARGV, ('a'):upper(), tostring(math.random())}
         for _, t in ipairs({_G, string, table, math, os, redis, cjson, cmsgpack, bit, ''}) do
@@ -216,9 +225,9 @@ fn a_script_leaves_nothing_for_the_next_one() {
     ];
     let sources = tables.flat_map(|table| changes.map(|change| format!("local t = {table} {change}")));
     for source in sources.chain(others.map(String::from)) {
-        let first = ran_in(Some(1), &source).0;
+        let first = run_script(Some(1), &source).0;
         assert_eq!(reply(PROBE), clean, "{source}");
-        assert_eq!(ran_in(Some(1), &source).0, first, "{source}");
+        assert_eq!(run_script(Some(1), &source).0, first, "{source}");
     }
     assert_eq!(reply("function string.twice(s) return s .. s end return ('a'):twice()"), "aa");
 }
@@ -227,24 +236,24 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(electrode_testkit::by_tier(256, 2000)))]
 
     #[test]
-    fn patterns_are_those_of_lua(
+    fn patterns_match_native_lua(
         text in "[ab1 ()^-]{0,8}",
         pattern in r"\^?([ab.]|[*+?-]|[*+?-]|%[adsWp1]|\([ab.][*+?-]?\)|[()\[\]%^]|\[\^?(a-b|%d|\]|1-)\]|%b\(\)|%f\[%w\]){0,4}\$?",
         by in r"'(x|%0|%1|%2|%%){0,2}'|\{a = 'A', b = false\}|function\(a, b\) return b end",
         number in -3..10,
     ) {
         let source = format!(
-            "local s, p, told = '{text}', '{pattern}', ''
-            local function tell(done, ...)
-                for at = 1, done and select('#', ...) or 0 do told = told .. tostring((select(at, ...))) .. ',' end
-                told = told .. tostring(done) .. ' '
+            "local s, p, out = '{text}', '{pattern}', ''
+            local function record(done, ...)
+                for at = 1, done and select('#', ...) or 0 do out = out .. tostring((select(at, ...))) .. ',' end
+                out = out .. tostring(done) .. ' '
             end
-            tell(pcall(s.find, s, p)) tell(pcall(s.find, s, p, {number})) tell(pcall(s.find, s, p, {number}, true))
-            tell(pcall(s.match, s, p, {number}))
-            tell(pcall(function() for a, b in s:gmatch(p) do tell(true, a, b) end end))
-            -- Lua lets a capture that is not closed pass where nobody asks for it.
-            if pcall(s.match, s, p) then tell(pcall(s.gsub, s, p, {by})) tell(pcall(s.gsub, s, p, {by}, {number})) end
-            return told"
+            record(pcall(s.find, s, p)) record(pcall(s.find, s, p, {number})) record(pcall(s.find, s, p, {number}, true))
+            record(pcall(s.match, s, p, {number}))
+            record(pcall(function() for a, b in s:gmatch(p) do record(true, a, b) end end))
+            -- Native Lua ignores an unfinished capture that is never used.
+            if pcall(s.match, s, p) then record(pcall(s.gsub, s, p, {by})) record(pcall(s.gsub, s, p, {by}, {number})) end
+            return out"
         );
         prop_assert_eq!(reply(&source), Lua::new().load(&source).eval::<String>().unwrap());
     }

@@ -1,29 +1,29 @@
-//! Values of Lua as words of commands and as replies, and back.
+//! Conversion between Lua values and Redis arguments and replies.
 
 use mlua::{Lua, Table, Value};
 
 use crate::redis::outcome::Refusal;
 use crate::redis::wire::Reply;
 
-/// What a script may answer, as much as one read returns; and the longest JSON.
+/// The size limit of a script's reply, which equals that of a read. It also applies to JSON and MessagePack.
 pub const TEXT_BYTES_MAX: usize = 2 << 20;
-/// What an item takes of it, besides its text.
+/// The overhead that each reply item counts towards the limit.
 const ITEM_BYTES: usize = 64;
-/// Tables within tables.
+/// The maximum nesting of tables.
 pub const DEPTH_MAX: usize = 100;
 
-/// An argument of a command, as Redis writes it.
-pub fn word(value: &Value) -> Option<Vec<u8>> {
+/// Converts a value into a command argument, as Redis does.
+pub fn to_argument(value: &Value) -> Option<Vec<u8>> {
     Some(match value {
         Value::String(text) => text.as_bytes().to_vec(),
         Value::Integer(number) => number.to_string().into_bytes(),
-        // The shortest text that no other number has.
+        // The shortest representation that round-trips.
         Value::Number(number) => number.to_string().into_bytes(),
         _ => return None,
     })
 }
 
-/// A sequence: its items are put there one by one, as Lua has few places outside of tables.
+/// Builds a Lua array one item at a time, because few values can be held outside tables.
 pub fn sequence<T>(
     lua: &Lua,
     items: &[T],
@@ -58,35 +58,35 @@ pub fn to_lua(lua: &Lua, reply: &Reply) -> mlua::Result<Value> {
     }
 }
 
-/// What a script returned, as its client is told.
+/// Converts a script's return value into a reply.
 pub fn from_lua(value: &Value) -> Result<Reply, Refusal> {
     reply(value, 0, &mut { TEXT_BYTES_MAX })
 }
 
-fn take(bytes: usize, room: &mut usize) -> Result<(), Refusal> {
+fn charge(bytes: usize, remaining: &mut usize) -> Result<(), Refusal> {
     let too_long = || {
-        Refusal::beyond(format_args!(
+        Refusal::limit_exceeded(format_args!(
             "return {TEXT_BYTES_MAX} bytes per script (each item counts as {ITEM_BYTES})"
         ))
     };
-    *room = room.checked_sub(bytes).ok_or_else(too_long)?;
+    *remaining = remaining.checked_sub(bytes).ok_or_else(too_long)?;
     Ok(())
 }
 
-fn reply(value: &Value, depth: usize, room: &mut usize) -> Result<Reply, Refusal> {
-    take(ITEM_BYTES + value.as_string().map_or(0, |text| text.as_bytes().len()), room)?;
+fn reply(value: &Value, depth: usize, remaining: &mut usize) -> Result<Reply, Refusal> {
+    charge(ITEM_BYTES + value.as_string().map_or(0, |text| text.as_bytes().len()), remaining)?;
     Ok(match value {
         Value::String(text) => Reply::Bulk(text.as_bytes().to_vec()),
         Value::Integer(number) => Reply::Integer(*number),
         Value::Number(number) => Reply::Integer(*number as i64),
         Value::Boolean(true) => Reply::Integer(1),
-        Value::Table(table) => from_table(table, depth, room)?,
+        Value::Table(table) => from_table(table, depth, remaining)?,
         _ => Reply::Null,
     })
 }
 
-/// An error, a status, a type of RESP3 as RESP2 has it, or what comes before the first nil.
-fn from_table(table: &Table, depth: usize, room: &mut usize) -> Result<Reply, Refusal> {
+/// Converts a table into an error, a status, the RESP2 form of a RESP3 type, or an array that ends at the first nil.
+fn from_table(table: &Table, depth: usize, remaining: &mut usize) -> Result<Reply, Refusal> {
     if depth > DEPTH_MAX {
         return Ok(Reply::Error("ERR reached lua stack limit".into()));
     }
@@ -94,11 +94,11 @@ fn from_table(table: &Table, depth: usize, room: &mut usize) -> Result<Reply, Re
         let text = match table.raw_get(name) {
             Ok(Value::String(text)) => text,
             Ok(number @ (Value::Integer(_) | Value::Number(_))) if name == "double" => {
-                return Ok(Reply::Bulk(word(&number).unwrap_or_default()));
+                return Ok(Reply::Bulk(to_argument(&number).unwrap_or_default()));
             }
             _ => continue,
         };
-        take(text.as_bytes().len(), room)?;
+        charge(text.as_bytes().len(), remaining)?;
         let text = text.to_string_lossy().replace(['\r', '\n'], " ");
         return Ok(match name {
             "err" => Reply::Error(text),
@@ -107,7 +107,7 @@ fn from_table(table: &Table, depth: usize, room: &mut usize) -> Result<Reply, Re
         });
     }
     let mut array = |items: &mut dyn Iterator<Item = Value>| {
-        items.map(|value| reply(&value, depth + 1, room)).collect::<Result<_, _>>().map(Reply::Array)
+        items.map(|value| reply(&value, depth + 1, remaining)).collect::<Result<_, _>>().map(Reply::Array)
     };
     match ["map", "set"].map(|name| table.raw_get::<Table>(name).ok()) {
         [Some(map), _] => array(&mut map.pairs().flatten().flat_map(|(key, value)| [key, value])),
@@ -116,20 +116,20 @@ fn from_table(table: &Table, depth: usize, room: &mut usize) -> Result<Reply, Re
     }
 }
 
-/// How many items a table has, and its last place if all of its keys are places from 1 on.
-pub fn places(table: &Table) -> mlua::Result<(usize, Option<usize>)> {
+/// Returns a table's number of entries, and its highest key if all keys are positive integers.
+pub fn table_shape(table: &Table) -> mlua::Result<(usize, Option<usize>)> {
     let (mut count, mut last) = (0, Some(0));
     table.for_each(|key, _: Value| {
         count += 1;
-        last = last.and_then(|last: usize| Some(last.max(place(&key)?)));
+        last = last.and_then(|last: usize| Some(last.max(array_index(&key)?)));
         Ok(())
     })?;
     Ok((count, last))
 }
 
-fn place(key: &Value) -> Option<usize> {
+fn array_index(key: &Value) -> Option<usize> {
     match *key {
-        Value::Integer(number) => usize::try_from(number).ok().filter(|place| *place > 0),
+        Value::Integer(number) => usize::try_from(number).ok().filter(|index| *index > 0),
         Value::Number(number) if number >= 1.0 && number.fract() == 0.0 && number < 1e15 => {
             Some(number as usize)
         }

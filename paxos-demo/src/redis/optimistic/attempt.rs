@@ -11,7 +11,7 @@ use crate::redis::sandbox::{Needs, Sandbox};
 use crate::redis::wire::Reply;
 use crate::store::Watched;
 
-/// What all replies of a request may take.
+/// The size limit of all replies to one request.
 const REPLIES_BYTES: usize = 16 << 20;
 /// A request with more keys has a round to itself.
 const SHARED_KEYS_MAX: usize = 16;
@@ -26,16 +26,16 @@ const ROUND_REPLIES_BYTES: usize = 1 << 20;
 pub struct Attempt {
     pub steps: Arc<[Step]>,
     pub has_script: bool,
-    /// By its client.
+    /// The keys that the client has watched with WATCH.
     pub watched: Watched,
     pub client: Presence,
     pub since: Instant,
     pub needs: Needs,
     pub conflicts: u32,
-    /// Of the last round that ended in a conflict.
+    /// The duration of the last round that ended in a conflict.
     pub last_duration: Duration,
     pub runs_alone: bool,
-    /// From its first op, so that keys which it chooses at random are the same in the next run.
+    /// Fixed by the first op, so that retries choose the same random keys.
     seed: OnceLock<u64>,
 }
 
@@ -44,11 +44,11 @@ pub struct Attempt {
 pub enum Verdict {
     Done(Vec<Reply>),
     Failed(Refusal),
-    /// It accessed something that was not copied.
+    /// The request accessed something that was not copied.
     Needs(Needs),
     /// A key changed during its round, which took this long.
     Conflict(Duration),
-    /// It does not fit a shared round.
+    /// The request does not fit a shared round.
     RunAlone,
     /// The round ended before its turn.
     Deferred,
@@ -57,7 +57,7 @@ pub enum Verdict {
 impl Attempt {
     pub fn new(steps: Vec<Step>, watched: Watched, client: Presence) -> Self {
         let mut needs = Needs { op: !watched.is_empty(), ..Needs::default() };
-        steps.iter().for_each(|step| step.announce(&mut needs));
+        steps.iter().for_each(|step| step.declare_needs(&mut needs));
         Self {
             has_script: steps.iter().any(|step| matches!(step, Step::Script(_) | Step::Compile(_))),
             steps: steps.into(),
@@ -93,7 +93,7 @@ impl Attempt {
             sandbox.check_size()?;
             bytes += reply.bytes();
             if bytes > REPLIES_BYTES {
-                return Err(Refusal::beyond(format_args!("return {REPLIES_BYTES} bytes")));
+                return Err(Refusal::limit_exceeded(format_args!("return {REPLIES_BYTES} bytes")));
             }
             Ok(reply)
         });
@@ -101,14 +101,18 @@ impl Attempt {
     }
 }
 
-/// What the attempts of a round came to. A `Done` holds only once the effects are committed.
-pub struct Ran {
+/// The result of running a round's attempts. A `Done` is final only once the effects are committed.
+pub struct RoundResult {
     pub verdicts: Vec<Verdict>,
     pub effects: Vec<Vec<u8>>,
 }
 
 /// Runs the attempts in order. Each sees the writes of the earlier ones that are done; the others leave no trace.
-pub fn run_all(attempts: &[Arc<Attempt>], mut sandbox: Sandbox, seed: Option<u64>) -> Result<Ran, Refusal> {
+pub fn run_all(
+    attempts: &[Arc<Attempt>],
+    mut sandbox: Sandbox,
+    seed: Option<u64>,
+) -> Result<RoundResult, Refusal> {
     let (is_shared, start, mut bytes) = (attempts.len() > 1, Instant::now(), 0);
     let mut seeds = seed.map(fastrand::Rng::with_seed);
     let mut verdicts = Vec::with_capacity(attempts.len());
@@ -125,7 +129,7 @@ pub fn run_all(attempts: &[Arc<Attempt>], mut sandbox: Sandbox, seed: Option<u64
         );
         let replies = attempt.run(&mut sandbox, &if is_shared { Budget::short() } else { Budget::default() });
         let verdict = match (sandbox.take_needs(), replies) {
-            // It may have exceeded a limit for lack of them.
+            // Missing keys take precedence, because they may be why a limit was exceeded.
             (Some(needs), _) => Verdict::Needs(needs),
             (None, Ok(replies)) => Verdict::Done(replies),
             (None, Err(_)) if is_shared => Verdict::RunAlone,
@@ -144,7 +148,7 @@ pub fn run_all(attempts: &[Arc<Attempt>], mut sandbox: Sandbox, seed: Option<u64
         }
     }
     verdicts.resize(attempts.len(), Verdict::Deferred);
-    Ok(Ran { verdicts, effects: sandbox.effects()? })
+    Ok(RoundResult { verdicts, effects: sandbox.effects()? })
 }
 
 #[cfg(test)]
@@ -157,11 +161,11 @@ mod tests {
     use crate::redis::catalog::find;
 
     #[test]
-    fn a_request_is_skipped_only_if_it_has_stalled_and_its_client_has_left() {
+    fn only_stalled_request_of_disconnected_client_is_skipped() {
         let (server, client) = UnixStream::pair().unwrap();
         let writes = |since| {
-            let rest: &[&[u8]] = &[b"k", b"v"];
-            let steps = vec![Step::request(0, find("set", rest).unwrap(), rest)];
+            let args: &[&[u8]] = &[b"k", b"v"];
+            let steps = vec![Step::request(0, find("set", args).unwrap(), args)];
             let attempt = Attempt {
                 since,
                 ..Attempt::new(steps, Watched::default(), Presence::new(server.as_raw_fd()))

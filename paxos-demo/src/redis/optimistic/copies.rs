@@ -1,32 +1,32 @@
-//! Copies of some of the group's keys.
+//! Fetches local copies of replicated keys.
 
 use crate::redis::outcome::Refusal;
 use crate::redis::pipeline::Pipeline;
 use crate::store::{COMMANDS_MAX, Command, KvStore, Outcome};
 
-/// Keys that one request reads: each of them twice, behind the clock.
-pub const KEYS_AT_ONCE: usize = (COMMANDS_MAX - 1) / 2;
-/// What all of them may hold.
+/// The keys per read request, which has one command for the clock and two per key.
+pub const KEYS_PER_READ: usize = (COMMANDS_MAX - 1) / 2;
+/// The size limit of all copied values.
 const BYTES_MAX: usize = 16 << 20;
 const UNREADABLE: Refusal = Refusal::Plain("ERR these keys cannot be read");
 
-/// A store with these keys and the group's time, and whether all of that was read at one moment.
-pub async fn of(pipeline: &mut Pipeline, keys: &[&[u8]]) -> Result<(KvStore, bool), Refusal> {
+/// Returns a store with these keys and the cluster time, and whether they were read atomically.
+pub async fn fetch(pipeline: &mut Pipeline, keys: &[&[u8]]) -> Result<(KvStore, bool), Refusal> {
     let (mut store, mut rest, mut bytes) = (KvStore::default(), keys, 0);
     loop {
-        let part = &rest[..rest.len().min(KEYS_AT_ONCE)];
-        let questions = part.iter().flat_map(|key| [Command::Get { key }, Command::ExpireTime { key }]);
-        let questions: Vec<_> = std::iter::once(Command::Clock).chain(questions).collect();
-        let result = pipeline.ask_many(&questions).await?;
+        let chunk = &rest[..rest.len().min(KEYS_PER_READ)];
+        let queries = chunk.iter().flat_map(|key| [Command::Get { key }, Command::ExpireTime { key }]);
+        let queries: Vec<_> = std::iter::once(Command::Clock).chain(queries).collect();
+        let result = pipeline.request_many(&queries).await?;
         pipeline.written();
-        // What did not fit is asked for again.
-        let (copied, value_bytes) = insert(&mut store, part, outcomes(&result)?)?;
-        if copied == 0 && !part.is_empty() {
+        // Keys that did not fit the result are requested again.
+        let (copied, value_bytes) = insert(&mut store, chunk, outcomes(&result)?)?;
+        if copied == 0 && !chunk.is_empty() {
             return Err(UNREADABLE);
         }
         bytes += value_bytes;
         if bytes > BYTES_MAX {
-            return Err(Refusal::beyond(format_args!(
+            return Err(Refusal::limit_exceeded(format_args!(
                 "read {BYTES_MAX} bytes, including the values of deleted keys"
             )));
         }
@@ -37,13 +37,13 @@ pub async fn of(pipeline: &mut Pipeline, keys: &[&[u8]]) -> Result<(KvStore, boo
     }
 }
 
-/// The parts of a compound result.
+/// Returns the parts of a compound result.
 pub fn outcomes(result: &[u8]) -> Result<impl Iterator<Item = Outcome<'_>>, Refusal> {
     let Outcome::Results(results) = Outcome::parse(result)? else { return Err(UNREADABLE) };
     Ok(results.iter().map_while(|result| Outcome::parse(result?).ok()))
 }
 
-/// Takes the clock, then each key's value and deadline. Returns how many keys the results cover, and the bytes of their values.
+/// Inserts the clock, then each key's value and deadline. Returns how many keys the results cover, and the size of their values.
 pub fn insert<'a>(
     store: &mut KvStore,
     keys: &[&[u8]],

@@ -1,4 +1,5 @@
-//! Requests of one server that share a key wait in one queue. The first of them leads a round, and takes along those that fit.
+//! Queues for a server's requests that share a key. The first request leads a round, which includes the
+//! waiting requests that fit.
 //!
 //! Only speed depends on this: rounds of different queues can overlap, like those of different replicas.
 
@@ -12,7 +13,7 @@ use tokio::time::timeout;
 use super::attempt::{Attempt, Verdict};
 use crate::redis::outcome::Refusal;
 
-/// A request's further keys do not choose its queue.
+/// Only this many of a request's keys determine its queue.
 const KEYS_MAX: usize = 8;
 /// After this wait, a request leads a round although the previous one has not ended.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -61,7 +62,7 @@ pub struct Ticket<'a> {
 }
 
 impl Ticket<'_> {
-    /// Returns the verdict of a round that took the attempt along, or `None` when it is to lead one.
+    /// Returns the verdict of another round that included the attempt, or `None` if the attempt must lead its own.
     pub async fn wait(&mut self) -> Option<Verdict> {
         let (sender, mut verdict) = oneshot::channel();
         lock(&self.queue.waiting).push((Arc::clone(self.attempt), sender));
@@ -91,7 +92,7 @@ impl Ticket<'_> {
     }
 
     /// Lets the next round start before this one ends.
-    pub fn step_aside(&mut self) {
+    pub fn release_lead(&mut self) {
         self.lead = None;
     }
 }
@@ -113,7 +114,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_who_shares_a_key_waits_and_nothing_stays() {
+    async fn only_requests_with_shared_key_wait() {
         let attempts = ["ab", "c", "b", "a"].map(|keys| {
             let mut attempt = Attempt::new(Vec::new(), Default::default(), Default::default());
             (attempt.needs.keys, attempt.needs.op) = (keys.bytes().map(|key| vec![key]).collect(), true);
@@ -126,7 +127,7 @@ mod tests {
         assert!(unrelated.wait().await.is_none() && unrelated.lead.is_some());
         let round = async { first.take(|_| true).remove(0).send(Verdict::Deferred).unwrap() };
         assert_eq!(tokio::join!(taken.wait(), round).0, Some(Verdict::Deferred));
-        assert!(late.wait().await.is_none() && late.lead.is_none(), "it goes ahead in the end");
+        assert!(late.wait().await.is_none() && late.lead.is_none(), "the wait times out");
         drop(tickets);
         assert!(lock(&queues.0).is_empty());
     }

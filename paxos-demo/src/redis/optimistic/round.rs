@@ -12,26 +12,26 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::attempt::{Attempt, Ran, Verdict, run_all};
+use super::attempt::{Attempt, RoundResult, Verdict, run_all};
 use super::copies;
 use super::queue::{Queues, Ticket, lock};
 use crate::redis::keys;
 use crate::redis::outcome::{Refusal, TOO_NEW};
 use crate::redis::pipeline::Pipeline;
 use crate::redis::sandbox::{Needs, Sandbox};
-use crate::store::databases::name_of;
+use crate::store::databases::keyspace_watch_name;
 use crate::store::scripting::{FINISH_HEADER_BYTES, RESERVED_KEYS_MAX, Reserve, ScriptCommand, listing_name};
 use crate::store::session::random_id;
 use crate::store::{Command, Failure, KvStore, Outcome, READ_RESULT_BYTES_MAX, Strings, Watched};
 
 const ATTEMPTS_MAX: usize = 256;
-/// So many commands take less time than waking another thread.
-const FEW_STEPS: usize = 8;
+/// Running this many commands inline is faster than waking another thread.
+const INLINE_STEPS_MAX: usize = 8;
 /// How long a round waits for a worker.
 const WORKER_WAIT: Duration = Duration::from_secs(10);
 /// How long a round may keep others waiting, besides its round trips.
 const LEASE: Duration = Duration::from_millis(100);
-/// A request that lost to others after at most this time gets twice its time in addition.
+/// If a request's last round conflicted and took at most this long, its lease grows by twice that round's duration.
 const SLOW_ROUND_MAX: Duration = Duration::from_secs(1);
 /// Leases run in cluster time, which stands still after clocks step back. A round therefore stops waiting if its queue does not move for this long.
 const PREEMPT_AFTER: Duration = Duration::from_secs(5);
@@ -41,19 +41,19 @@ const TIMER_MIN: Duration = Duration::from_millis(2);
 /// How often a group below protocol version 3 is checked for an upgrade.
 const VERSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Rounds at a time, which bounds memory and threads. Those without a script do not wait for scripts.
-static SCRIPTS: Semaphore = Semaphore::const_new(8);
-static OTHERS: Semaphore = Semaphore::const_new(16);
+/// Limits on concurrent rounds, which bound memory and threads. Rounds without scripts do not wait for scripts.
+static SCRIPT_WORKERS: Semaphore = Semaphore::const_new(8);
+static COMMAND_WORKERS: Semaphore = Semaphore::const_new(16);
 
 type Worker = SemaphorePermit<'static>;
 
-/// What the rounds of one server share.
+/// The state that a server's rounds share.
 #[derive(Default)]
 pub struct Scheduler {
     queues: Queues,
-    /// Whether the group has protocol version 3, and when it said so.
+    /// Whether the group has protocol version 3, and when that was checked.
     has_version_3: Mutex<Option<(bool, Instant)>>,
-    /// Of the latest op that began a round.
+    /// The latency of the last op that began a round.
     round_trip: Mutex<Duration>,
     /// A moving average of how long a round holds its reservation.
     hold_time: Mutex<Duration>,
@@ -81,14 +81,14 @@ impl Scheduler {
     }
 
     async fn has_version_3(&self, pipeline: &mut Pipeline) -> Result<bool, Refusal> {
-        let known =
-            lock(&self.has_version_3).filter(|(has, at)| *has || at.elapsed() < VERSION_CHECK_INTERVAL);
-        if let Some((has, _)) = known {
-            return Ok(has);
+        let known = lock(&self.has_version_3)
+            .filter(|(supported, at)| *supported || at.elapsed() < VERSION_CHECK_INTERVAL);
+        if let Some((supported, _)) = known {
+            return Ok(supported);
         }
-        let has = pipeline.has_version_3().await?;
-        *lock(&self.has_version_3) = Some((has, Instant::now()));
-        Ok(has)
+        let supported = pipeline.has_version_3().await?;
+        *lock(&self.has_version_3) = Some((supported, Instant::now()));
+        Ok(supported)
     }
 }
 
@@ -96,21 +96,21 @@ struct Round<'a> {
     scheduler: &'a Scheduler,
     pipeline: &'a mut Pipeline,
     ticket: Ticket<'a>,
-    /// The first is that of the leading connection.
+    /// The first attempt belongs to the leading connection.
     attempts: Vec<Arc<Attempt>>,
-    /// For the verdicts of the others.
+    /// The channels for the other attempts' verdicts.
     senders: Vec<oneshot::Sender<Verdict>>,
     needs: Needs,
     watched: Watched,
     has_version_3: bool,
-    /// The ID under which it has reserved keys.
+    /// The ID of the round's key reservation.
     reservation: Option<u64>,
 }
 
-/// What the op that begins a round returns, if the round needs one.
+/// The result of the op that begins a round. It is empty if the round needs no op.
 #[derive(Default)]
-struct Begun {
-    turn: Option<u64>,
+struct BeginResult {
+    watch_seq: Option<u64>,
     copies: Option<KvStore>,
 }
 
@@ -146,14 +146,14 @@ impl Round<'_> {
 
     async fn execute(&mut self) -> Result<Vec<Verdict>, Refusal> {
         let (worker, begun) = self.begin().await?;
-        let (start, turn, is_reserved) = (Instant::now(), begun.turn, self.reservation.is_some());
+        let (start, watch_seq, is_reserved) = (Instant::now(), begun.watch_seq, self.reservation.is_some());
         let (sandbox, is_snapshot) = self.copy(begun.copies).await?;
         if !is_snapshot && !self.needs.op {
             // Only a watch can show that several reads saw the same state.
             return Ok(vec![Verdict::Needs(Needs { op: true, ..Needs::default() })]);
         }
-        let seed = turn.map(|turn| turn.rotate_left(42) ^ sandbox.clock_ms());
-        let Ran { mut verdicts, effects } = self.run(sandbox, seed, worker).await?;
+        let seed = watch_seq.map(|watch_seq| watch_seq.rotate_left(42) ^ sandbox.clock_ms());
+        let RoundResult { mut verdicts, effects } = self.run(sandbox, seed, worker).await?;
         let is_done = |verdict: &Verdict| matches!(verdict, Verdict::Done(_));
         let committed = if !effects.is_empty() {
             self.commit(&self.watched.bytes(), &effects).await
@@ -166,7 +166,7 @@ impl Round<'_> {
             let mut average = lock(&self.scheduler.hold_time);
             *average = (*average * 7 + start.elapsed().min(POLL_INTERVAL_MAX)) / 8;
         }
-        let instead = match committed {
+        let failure = match committed {
             Ok(true) => return Ok(verdicts),
             Ok(false) => Verdict::Conflict(start.elapsed()),
             Err(refusal) => self.fail(refusal),
@@ -174,15 +174,16 @@ impl Round<'_> {
         verdicts
             .iter_mut()
             .filter(|verdict| is_done(verdict))
-            .for_each(|verdict| verdict.clone_from(&instead));
+            .for_each(|verdict| verdict.clone_from(&failure));
         Ok(verdicts)
     }
 
     /// Waits for the round's turn, and watches its keys.
-    async fn begin(&mut self) -> Result<(Worker, Begun), Refusal> {
+    async fn begin(&mut self) -> Result<(Worker, BeginResult), Refusal> {
         self.has_version_3 = self.needs.op && self.scheduler.has_version_3(self.pipeline).await?;
-        let (workers, since) = (if self.attempts[0].has_script { &SCRIPTS } else { &OTHERS }, Instant::now());
-        let (mut position, mut moved) = (0, since);
+        let (workers, since) =
+            (if self.attempts[0].has_script { &SCRIPT_WORKERS } else { &COMMAND_WORKERS }, Instant::now());
+        let (mut position, mut last_progress) = (0, since);
         loop {
             let Ok(Ok(worker)) = timeout(WORKER_WAIT, workers.acquire()).await else {
                 return Err(Refusal::Plain(
@@ -190,11 +191,11 @@ impl Round<'_> {
                 ));
             };
             if !self.needs.op {
-                return Ok((worker, Begun::default()));
+                return Ok((worker, BeginResult::default()));
             }
             self.take_waiting();
             let sent = Instant::now();
-            let begun = self.try_begin(sent - moved, position > 0).await?;
+            let begun = self.try_begin(sent - last_progress, position > 0).await?;
             let round_trip = sent.elapsed();
             *lock(&self.scheduler.round_trip) = round_trip.min(SLOW_ROUND_MAX);
             let ahead = match begun {
@@ -202,7 +203,7 @@ impl Round<'_> {
                 Err(ahead) => ahead,
             };
             if std::mem::replace(&mut position, ahead) > ahead {
-                moved = Instant::now();
+                last_progress = Instant::now();
             }
             // Each poll is an op, so the next one is timed for the expected turn. The first round ahead is half done on average.
             let expected = lock(&self.scheduler.hold_time).mul_f64((f64::from(ahead) - 0.5).max(0.0));
@@ -220,7 +221,7 @@ impl Round<'_> {
         let Self { ticket, attempts, needs, senders, pipeline, .. } = self;
         senders.extend(ticket.take(|other| {
             let fits = attempts.len() < ATTEMPTS_MAX
-                && needs.keys.len() + other.needs.keys.len() <= copies::KEYS_AT_ONCE
+                && needs.keys.len() + other.needs.keys.len() <= copies::KEYS_PER_READ
                 && attempts[0].may_share_with(other);
             if fits {
                 needs.extend(&other.needs);
@@ -232,10 +233,14 @@ impl Round<'_> {
     }
 
     /// The inner error is the number of rounds that have reserved a key earlier.
-    async fn try_begin(&mut self, waited: Duration, is_queued: bool) -> Result<Result<Begun, u16>, Refusal> {
+    async fn try_begin(
+        &mut self,
+        waited: Duration,
+        is_queued: bool,
+    ) -> Result<Result<BeginResult, u16>, Refusal> {
         let listings = self.needs.listings.iter().map(|(database, pattern)| match self.has_version_3 {
             true => listing_name(*database, pattern),
-            false => name_of(*database).to_vec(),
+            false => keyspace_watch_name(*database).to_vec(),
         });
         let listings: Vec<_> = listings.collect();
         let mut names: Vec<&[u8]> = self.needs.keys.iter().chain(&listings).map(Vec::as_slice).collect();
@@ -255,15 +260,15 @@ impl Round<'_> {
             ScriptCommand::Begin { round, reserve, lease_ms, names: Strings::new(&names) }.encoded()?;
         let bytes_max = self.pipeline.command_bytes_max();
         if begin.len() > bytes_max {
-            return Err(Refusal::beyond(format_args!(
+            return Err(Refusal::limit_exceeded(format_args!(
                 "read or delete keys whose names take {bytes_max} bytes"
             )));
         }
         if !self.has_version_3 {
-            let turn = watch(self.pipeline, &names, &mut self.watched).await?;
-            return Ok(Ok(Begun { turn: Some(turn), copies: None }));
+            let watch_seq = watch(self.pipeline, &names, &mut self.watched).await?;
+            return Ok(Ok(BeginResult { watch_seq: Some(watch_seq), copies: None }));
         }
-        let result = self.pipeline.ask_encoded(&begin).await?;
+        let result = self.pipeline.request_encoded(&begin).await?;
         self.reservation = Some(round);
         if let Outcome::Integer(ahead) = Outcome::parse(&result)? {
             return Ok(Err(ahead as u16));
@@ -272,16 +277,19 @@ impl Round<'_> {
             return Ok(Err(0));
         }
         let mut results = copies::outcomes(&result)?;
-        let (Some(Outcome::Integer(turn)), Some(Outcome::Integer(is_reserved))) =
+        let (Some(Outcome::Integer(watch_seq)), Some(Outcome::Integer(is_reserved))) =
             (results.next(), results.next())
         else {
             return Err(Refusal::Plain(TOO_NEW));
         };
         self.reservation.take_if(|_| is_reserved == 0);
-        self.watched.add(&names, turn as u64);
+        self.watched.add(&names, watch_seq as u64);
         let (mut store, keys) = (KvStore::default(), &names[..self.needs.keys.len()]);
         let (copied, _) = copies::insert(&mut store, keys, results)?;
-        Ok(Ok(Begun { turn: Some(turn as u64), copies: (copied == keys.len()).then_some(store) }))
+        Ok(Ok(BeginResult {
+            watch_seq: Some(watch_seq as u64),
+            copies: (copied == keys.len()).then_some(store),
+        }))
     }
 
     /// How long other rounds wait for this one to run.
@@ -299,26 +307,33 @@ impl Round<'_> {
         let mut listings = BTreeMap::new();
         for listing @ (database, pattern) in &needs.listings {
             let too_many = || {
-                Refusal::beyond(format_args!(
+                Refusal::limit_exceeded(format_args!(
                     "list, count or choose among {READ_RESULT_BYTES_MAX} bytes of keys"
                 ))
             };
             listings.insert(
                 listing.clone(),
-                keys::all(pipeline, *database, pattern).await?.ok_or_else(too_many)?,
+                keys::matching(pipeline, *database, pattern).await?.ok_or_else(too_many)?,
             );
         }
-        let (store, at_once) = match copies.filter(|_| listings.is_empty()) {
+        let (store, is_atomic) = match copies.filter(|_| listings.is_empty()) {
             Some(store) => (store, true),
-            None => copies::of(pipeline, &needs.keys.iter().map(Vec::as_slice).collect::<Vec<_>>()).await?,
+            None => {
+                copies::fetch(pipeline, &needs.keys.iter().map(Vec::as_slice).collect::<Vec<_>>()).await?
+            }
         };
-        Ok((Sandbox::new(store, needs.keys.clone(), listings), at_once && needs.listings.is_empty()))
+        Ok((Sandbox::new(store, needs.keys.clone(), listings), is_atomic && needs.listings.is_empty()))
     }
 
-    async fn run(&mut self, sandbox: Sandbox, seed: Option<u64>, worker: Worker) -> Result<Ran, Refusal> {
+    async fn run(
+        &mut self,
+        sandbox: Sandbox,
+        seed: Option<u64>,
+        worker: Worker,
+    ) -> Result<RoundResult, Refusal> {
         let attempts = self.attempts.clone();
         if !attempts[0].has_script
-            && attempts.iter().map(|attempt| attempt.steps.len()).sum::<usize>() <= FEW_STEPS
+            && attempts.iter().map(|attempt| attempt.steps.len()).sum::<usize>() <= INLINE_STEPS_MAX
         {
             return run_all(&attempts, sandbox, seed);
         }
@@ -326,21 +341,21 @@ impl Round<'_> {
             let _worker = worker;
             run_all(&attempts, sandbox, seed)
         });
-        let ran = match timeout(self.run_time(), &mut thread).await {
-            Ok(ran) => ran,
+        let result = match timeout(self.run_time(), &mut thread).await {
+            Ok(result) => result,
             // A few instructions can copy so much that the budget stops a script too late.
             Err(_) if self.attempts.len() > 1 => {
-                return Ok(Ran {
+                return Ok(RoundResult {
                     verdicts: vec![Verdict::RunAlone; self.attempts.len()],
                     effects: Vec::new(),
                 });
             }
             Err(_) => {
-                self.ticket.step_aside();
+                self.ticket.release_lead();
                 thread.await
             }
         };
-        ran.unwrap_or(Err(Refusal::Plain("ERR the script failed; nothing was applied")))
+        result.unwrap_or(Err(Refusal::Plain("ERR the script failed; nothing was applied")))
     }
 
     /// Releases the reservation, and applies the effects unless a watched key has changed. Returns whether they were applied.
@@ -349,7 +364,7 @@ impl Round<'_> {
         let mut command = Command::Commit { watched, commands: Strings::new(&effects) }.encoded()?;
         let bytes_max = self.pipeline.command_bytes_max();
         if command.len() + FINISH_HEADER_BYTES > bytes_max {
-            return Err(Refusal::beyond(format_args!(
+            return Err(Refusal::limit_exceeded(format_args!(
                 "write {bytes_max} bytes, including the names of deleted keys"
             )));
         }
@@ -357,24 +372,26 @@ impl Round<'_> {
             command =
                 ScriptCommand::Finish { round: self.reservation.unwrap_or(0), commit: &command }.encoded()?;
         }
-        let result = self.pipeline.ask_encoded(&command).await?;
+        let result = self.pipeline.request_encoded(&command).await?;
         self.reservation = None;
         was_applied(&result)
     }
 }
 
-/// Has the group watch these keys from now on, and adds them; returns the turn.
+/// Starts watching `keys` and adds them to `watched`. Returns the watch's sequence number.
 pub async fn watch(pipeline: &mut Pipeline, keys: &[&[u8]], watched: &mut Watched) -> Result<u64, Refusal> {
-    let turn = pipeline.ask(&Command::Watch { keys: Strings::new(keys) }).await?;
-    let Ok(Outcome::Integer(turn)) = Outcome::parse(&turn) else { return Err(Refusal::Plain(TOO_NEW)) };
-    watched.add(keys, turn as u64);
-    Ok(turn as u64)
+    let watch_seq = pipeline.request(&Command::Watch { keys: Strings::new(keys) }).await?;
+    let Ok(Outcome::Integer(watch_seq)) = Outcome::parse(&watch_seq) else {
+        return Err(Refusal::Plain(TOO_NEW));
+    };
+    watched.add(keys, watch_seq as u64);
+    Ok(watch_seq as u64)
 }
 
 pub async fn is_unchanged(pipeline: &mut Pipeline, watched: &Watched) -> Result<bool, Refusal> {
     was_applied(
         &pipeline
-            .ask(&Command::IfUnchanged { watched: &watched.bytes(), commands: Strings::new(&[]) })
+            .request(&Command::IfUnchanged { watched: &watched.bytes(), commands: Strings::new(&[]) })
             .await?,
     )
 }

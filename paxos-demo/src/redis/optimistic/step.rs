@@ -2,17 +2,17 @@
 
 use crate::redis::catalog::Entry;
 use crate::redis::lua::{self, Budget, Script};
-use crate::redis::outcome::{Refusal, Rest, Shape};
+use crate::redis::outcome::{Args, Refusal, Shape};
 use crate::redis::sandbox::{Needs, Sandbox};
 use crate::redis::wire::Reply;
 use crate::store::Command;
 use crate::store::databases::name_in;
 
-/// Something that is answered in its turn.
+/// A part of a request that produces one reply.
 #[derive(Debug)]
 pub enum Step {
-    /// Answered already.
-    Said(Reply),
+    /// A reply that is already known.
+    Answered(Reply),
     /// An encoded command of the store.
     Command {
         command: Vec<u8>,
@@ -23,7 +23,7 @@ pub enum Step {
     Request {
         database: u8,
         entry: &'static Entry,
-        rest: Vec<Vec<u8>>,
+        args: Vec<Vec<u8>>,
     },
     Script(Script),
     /// Checks the syntax of a script.
@@ -31,33 +31,33 @@ pub enum Step {
 }
 
 impl Step {
-    pub fn request(database: u8, entry: &'static Entry, rest: Rest<'_>) -> Self {
-        Self::Request { database, entry, rest: rest.iter().map(|word| word.to_vec()).collect() }
+    pub fn request(database: u8, entry: &'static Entry, args: Args<'_>) -> Self {
+        Self::Request { database, entry, args: args.iter().map(|arg| arg.to_vec()).collect() }
     }
 
     pub(super) fn run(&self, sandbox: &mut Sandbox, budget: &Budget) -> Result<Reply, Refusal> {
-        let (name, said) = match self {
-            Self::Said(reply) => return Ok(reply.clone()),
+        let (name, result) = match self {
+            Self::Answered(reply) => return Ok(reply.clone()),
             Self::Compile(source) => ("script", lua::check(source).map(|()| Reply::OK)),
             Self::Script(script) => return lua::run(script, sandbox, budget),
             Self::Command { command, name, shape } => {
                 (*name, sandbox.apply(Command::parse(command)?, *shape, name))
             }
-            Self::Request { database, entry, rest } => {
+            Self::Request { database, entry, args } => {
                 sandbox.database = *database;
-                (entry.name, entry.execute(sandbox, &rest.iter().map(Vec::as_slice).collect::<Vec<_>>()))
+                (entry.name, entry.execute(sandbox, &args.iter().map(Vec::as_slice).collect::<Vec<_>>()))
             }
         };
-        Ok(said.unwrap_or_else(|refusal| Reply::Error(refusal.text(name, &[]))))
+        Ok(result.unwrap_or_else(|refusal| Reply::Error(refusal.text(name, &[]))))
     }
 
-    /// Adds what it is known to need before it has run.
-    pub(super) fn announce(&self, needs: &mut Needs) {
+    /// Adds the keys that the step declares to `needs`.
+    pub(super) fn declare_needs(&self, needs: &mut Needs) {
         let (database, keys, writes): (_, Vec<_>, _) = match self {
-            Self::Said(_) | Self::Command { .. } | Self::Compile(_) => return,
+            Self::Answered(_) | Self::Command { .. } | Self::Compile(_) => return,
             Self::Script(script) => (script.database, script.keys.iter().collect(), script.writes),
-            Self::Request { database, entry, rest } => {
-                let keys = (0..).zip(rest).filter(|(at, _)| entry.keys.has(*at)).map(|(_, key)| key);
+            Self::Request { database, entry, args } => {
+                let keys = (0..).zip(args).filter(|(at, _)| entry.keys.is_key(*at)).map(|(_, key)| key);
                 (*database, keys.collect(), entry.name != "memory")
             }
         };

@@ -1,9 +1,9 @@
-//! Lines that people type, split into words as Redis splits them: `"..."` with escapes, `'...'` without.
+//! Splits inline commands into words as Redis does: `"..."` with escapes, and `'...'` without.
 
 use super::ProtocolError;
 use std::ops::Range;
 
-/// Appends the words of a line to `text`, without quotes; where each of them is in it.
+/// Appends the unquoted words of `line` to `text`, and returns their ranges.
 pub(super) fn words(line: &[u8], text: &mut Vec<u8>) -> Result<Vec<Range<usize>>, ProtocolError> {
     let (mut rest, mut words) = (line, Vec::new());
     loop {
@@ -23,7 +23,7 @@ fn is_blank(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t'..=b'\r')
 }
 
-/// Appends the first word; what follows it. A closing quote ends a word, and nothing may stick to it.
+/// Appends the first word and returns the remaining input. A closing quote must be followed by whitespace or the end.
 fn word<'a>(mut rest: &'a [u8], text: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
         match rest {
@@ -40,7 +40,8 @@ fn word<'a>(mut rest: &'a [u8], text: &mut Vec<u8>) -> Option<&'a [u8]> {
     }
 }
 
-/// Appends what stands before a closing `quote`; returns what follows it. Within single quotes, only the quote is escaped.
+/// Appends the text up to the closing `quote` and returns the remaining input. Within single quotes, only the
+/// quote can be escaped.
 fn quoted<'a>(quote: u8, mut rest: &'a [u8], text: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
         let (byte, tail) = match rest {
@@ -89,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_those_of_redis() {
+    fn splitting_matches_redis() {
         for (line, expected) in [
             (&b""[..], &[][..]),
             (b" \t ", &[]),
@@ -110,9 +111,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the bytes: written with escapes they are one word again.
         #[test]
-        fn every_string_can_be_typed(string in prop::collection::vec(any::<u8>(), 0..20)) {
+        fn hex_escapes_round_trip(string in prop::collection::vec(any::<u8>(), 0..20)) {
             let digits: String = string.iter().map(|byte| format!("\\x{byte:02x}")).collect();
             prop_assert_eq!(split(format!("ECHO \"{digits}\"").as_bytes()).unwrap(), [b"ECHO".to_vec(), string]);
         }

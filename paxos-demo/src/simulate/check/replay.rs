@@ -1,88 +1,90 @@
-//! C9: what clients saw, against a replay of the committed log that shares no code with the replica.
+//! C9: checks the clients' responses against a replay of the committed log that shares no code with the replica.
 
 use std::collections::BTreeMap;
 
-use electrode_replica::simulate::workload::Answer;
+use electrode_replica::simulate::workload::Response;
 use electrode_replica::simulate::{Checked, Committed, Violation};
 
-/// What a key held from this op on.
-type Since = (usize, Option<Vec<u8>>);
+/// An op, and the value that a key has from that op on.
+type Version = (usize, Option<Vec<u8>>);
 
-/// The log so far, executed once.
+/// A reference execution of the committed log.
 #[derive(Debug, Default)]
 pub(in super::super) struct Replay {
-    upto: usize,
-    /// The last ops, if they are the first parts of a command.
-    row: Vec<Committed>,
+    applied: usize,
+    /// The fragments of the command that is being reassembled.
+    fragments: Vec<Committed>,
     /// Op and result of each request.
     executed: BTreeMap<(u64, u64), (usize, Vec<u8>)>,
-    /// Values that a key had, from which op on.
-    history: BTreeMap<Vec<u8>, Vec<Since>>,
-    /// Ops by which somebody began to watch.
+    /// All versions of each key.
+    history: BTreeMap<Vec<u8>, Vec<Version>>,
+    /// The ops of all `Watch` commands.
     watches: Vec<usize>,
-    /// Answers that the log did not explain yet.
-    open: Vec<Answer>,
+    /// Responses that the log does not explain yet.
+    unexplained: Vec<Response>,
 }
 
 impl Replay {
-    /// Executes what is new.
+    /// Executes the newly committed ops.
     fn advance(&mut self, log: &[Committed]) {
-        for op in &log[self.upto..] {
-            self.upto += 1;
-            let Some(command) = self.join(op) else { continue };
+        for op in &log[self.applied..] {
+            self.applied += 1;
+            let Some(command) = self.reassemble(op) else { continue };
             if op.client == 0 || self.executed.contains_key(&(op.client, op.request)) {
                 continue;
             }
-            // C14 judges expiring keys; no other command touches them.
+            // C14 checks expiring keys; no other command touches them.
             if super::ttl::expiring_key(&command).is_some() {
                 continue;
             }
             let result = self.execute(&command);
-            self.executed.insert((op.client, op.request), (self.upto, result));
+            self.executed.insert((op.client, op.request), (self.applied, result));
         }
     }
 
-    /// The command that is to be executed at this op: all parts of it are consecutive ops, or it never is.
-    fn join(&mut self, op: &Committed) -> Option<Vec<u8>> {
-        let row = std::mem::take(&mut self.row);
+    /// Returns the command that completes at this op. A fragmented command is executed only if its fragments are consecutive ops.
+    fn reassemble(&mut self, op: &Committed) -> Option<Vec<u8>> {
+        let fragments = std::mem::take(&mut self.fragments);
         if op.parts == 0 {
             return Some(op.command.clone());
         }
-        let begun = row.first().map(|first| (first.client, first.request, first.parts));
+        let in_progress = fragments.first().map(|first| (first.client, first.request, first.parts));
         if op.part == 0 {
-            self.row.push(op.clone());
-        } else if begun == Some((op.client, op.request, op.parts)) && row.len() == usize::from(op.part) {
-            self.row = row;
-            self.row.push(op.clone());
+            self.fragments.push(op.clone());
+        } else if in_progress == Some((op.client, op.request, op.parts))
+            && fragments.len() == usize::from(op.part)
+        {
+            self.fragments = fragments;
+            self.fragments.push(op.clone());
         }
-        let whole = self.row.len() == usize::from(op.parts);
-        whole.then(|| self.row.iter().flat_map(|op| op.command.iter().copied()).collect())
+        let is_complete = self.fragments.len() == usize::from(op.parts);
+        is_complete.then(|| self.fragments.iter().flat_map(|op| op.command.iter().copied()).collect())
     }
 
-    /// A client was answered. Returns the op that this shows to have happened, if it is known already.
-    pub(in super::super) fn answered(
+    /// Checks a response. Returns the op that explains it or, if none does yet, the op after which the request was sent.
+    pub(in super::super) fn check_response(
         &mut self,
         log: &[Committed],
-        answer: Answer,
+        response: Response,
     ) -> Result<usize, Violation> {
         self.advance(log);
-        match self.explain(&answer)? {
+        match self.explain(&response)? {
             Some(op) => Ok(op),
             None => {
-                let after = answer.after;
-                self.open.push(answer);
+                let after = response.after;
+                self.unexplained.push(response);
                 Ok(after)
             }
         }
     }
 
-    /// At the end every answer has its explanation.
+    /// Checks that the final log explains every response.
     pub(in super::super) fn finish(&mut self, log: &[Committed]) -> Checked {
         self.advance(log);
-        for answer in std::mem::take(&mut self.open) {
-            if self.explain(&answer)?.is_none() {
-                let Answer { client, request, result, after, .. } = answer;
-                return bad(format!(
+        for response in std::mem::take(&mut self.unexplained) {
+            if self.explain(&response)?.is_none() {
+                let Response { client, request, result, after, .. } = response;
+                return violation(format!(
                     "request {client}/{request}, asked after op {after}, was answered {result:x?}; nothing in the \
                      committed log gives that"
                 ));
@@ -91,17 +93,18 @@ impl Replay {
         Ok(())
     }
 
-    /// The first op that explains an answer: its own, or for a read one after which the key had that value.
-    fn explain(&self, answer: &Answer) -> Result<Option<usize>, Violation> {
-        let Answer { client, request, command, result, after } = answer;
+    /// Returns the first op that explains a response: the request's own op or, for a read, one after which
+    /// the key had that value.
+    fn explain(&self, response: &Response) -> Result<Option<usize>, Violation> {
+        let Response { client, request, command, result, after } = response;
         if let Some((op, expected)) = self.executed.get(&(*client, *request)) {
             if expected != result {
-                return bad(format!(
+                return violation(format!(
                     "request {client}/{request}, op {op}, was answered {result:x?}; replay gives {expected:x?}"
                 ));
             }
             if op <= after {
-                return bad(format!(
+                return violation(format!(
                     "request {client}/{request} is op {op}; it was asked after op {after} had been answered"
                 ));
             }
@@ -113,50 +116,50 @@ impl Replay {
         let (key, _) = split(command);
         let none = [(0, None)];
         let history = self.history.get(key).map_or(&none[..], Vec::as_slice);
-        // What the key was at op `after`, and everything that it has been since.
+        // A read may return the value at op `after`, or any later one.
         let from = history.iter().rposition(|(op, _)| op <= after).unwrap_or(0);
-        let fits = |(_, value): &&Since| value_result(value.as_deref()) == *result;
+        let fits = |(_, value): &&Version| value_result(value.as_deref()) == *result;
         Ok(history[from..].iter().find(fits).map(|(op, _)| *op.max(after)))
     }
 
-    /// What the clients of this simulation ask for, as the format says.
+    /// Executes a command of the simulated workload, decoding the wire format independently.
     fn execute(&mut self, command: &[u8]) -> Vec<u8> {
         match command[0] {
             WATCH => {
-                self.watches.push(self.upto);
+                self.watches.push(self.applied);
                 [&[4], &self.watches.len().to_le_bytes()[..]].concat()
             }
             IF_UNCHANGED => {
-                // One key is watched: its hash, the number of the watch, and one command of several.
+                // The encoding has one watched key (its hash and watch number) and a list with one command.
                 let (watched, many) = split(command);
                 let number = watched[8..].try_into().map_or(0, usize::from_le_bytes);
                 let last = self.history.get(&b"n"[..]).and_then(|history| history.last());
                 if last.is_some_and(|(op, _)| *op > self.watches[number - 1]) {
                     return vec![0];
                 }
-                let result = self.change(&many[10..]);
+                let result = self.write(&many[10..]);
                 [&[7], &(result.len() as u32).to_le_bytes()[..], &result].concat()
             }
-            _ => self.change(command),
+            _ => self.write(command),
         }
     }
 
-    fn change(&mut self, command: &[u8]) -> Vec<u8> {
+    fn write(&mut self, command: &[u8]) -> Vec<u8> {
         let (key, operand) = split(command);
         let history = self.history.entry(key.to_vec()).or_insert_with(|| vec![(0, None)]);
-        let now = history.last().and_then(|(_, value)| value.clone());
-        let (then, result) = match command[0] {
+        let old = history.last().and_then(|(_, value)| value.clone());
+        let (new, result) = match command[0] {
             SET => (Some(operand.to_vec()), vec![1]),
-            DEL => (None, vec![u8::from(now.is_some())]),
+            DEL => (None, vec![u8::from(old.is_some())]),
             INCR_BY => {
                 let delta = operand.try_into().map_or(0, i64::from_le_bytes);
-                let number = now.as_deref().map_or("0", |text| std::str::from_utf8(text).unwrap_or("?"));
+                let number = old.as_deref().map_or("0", |text| std::str::from_utf8(text).unwrap_or("?"));
                 let sum = number.parse::<i64>().expect("only numbers are under this key") + delta;
                 (Some(sum.to_string().into_bytes()), [&[4], &sum.to_le_bytes()[..]].concat())
             }
-            other => unreachable!("operation {other} is not asked for"),
+            other => unreachable!("the workload does not use operation {other}"),
         };
-        history.push((self.upto, then));
+        history.push((self.applied, new));
         result
     }
 }
@@ -178,6 +181,6 @@ fn value_result(value: Option<&[u8]>) -> Vec<u8> {
     value.map_or(vec![0], |value| [&[2], value].concat())
 }
 
-fn bad<T>(what: String) -> Result<T, Violation> {
+fn violation<T>(what: String) -> Result<T, Violation> {
     Err(Violation::new("C9", 0, what))
 }

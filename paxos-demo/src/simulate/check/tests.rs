@@ -2,7 +2,7 @@
 
 use super::replay::Replay;
 use crate::store::Command;
-use electrode_replica::simulate::workload::Answer;
+use electrode_replica::simulate::workload::Response;
 use electrode_replica::simulate::{Checked, Committed};
 
 fn encoded(command: &Command<'_>) -> Vec<u8> {
@@ -33,19 +33,19 @@ fn op(client: u64, request: u64) -> Committed {
     Committed { value: 0, time_ms: 0, client, request, command: increment(), part: 0, parts: 0 }
 }
 
-fn answer(client: u64, request: u64, result: Vec<u8>, after: usize) -> Answer {
-    Answer { client, request, command: increment(), result, after }
+fn response(client: u64, request: u64, result: Vec<u8>, after: usize) -> Response {
+    Response { client, request, command: increment(), result, after }
 }
 
-fn answered(log: &[Committed], answers: impl IntoIterator<Item = Answer>) -> Checked {
+fn check(log: &[Committed], responses: impl IntoIterator<Item = Response>) -> Checked {
     let mut replay = Replay::default();
-    for answer in answers {
-        replay.answered(log, answer)?;
+    for response in responses {
+        replay.check_response(log, response)?;
     }
     replay.finish(log)
 }
 
-fn fires(checker: &str, checked: Checked) {
+fn assert_violates(checker: &str, checked: Checked) {
     assert_eq!(checked.expect_err("a wrong history").checker, checker);
 }
 
@@ -53,30 +53,30 @@ fn fires(checker: &str, checked: Checked) {
 fn c9_each_request_is_executed_once() {
     // The second request of client 1 is in the log twice: it was retried in another view.
     let log = [op(1, 1), op(1, 2), op(1, 2), op(2, 1)];
-    answered(&log, [answer(1, 1, number(1), 0), answer(1, 2, number(2), 1), answer(2, 1, number(3), 2)])
+    check(&log, [response(1, 1, number(1), 0), response(1, 2, number(2), 1), response(2, 1, number(3), 2)])
         .expect("executed once");
-    fires("C9", answered(&log, [answer(1, 2, number(3), 1)]));
-    fires("C9", answered(&log, [answer(2, 1, number(4), 2)]));
+    assert_violates("C9", check(&log, [response(1, 2, number(3), 1)]));
+    assert_violates("C9", check(&log, [response(2, 1, number(4), 2)]));
 }
 
 #[test]
-fn c9_an_answer_needs_its_op() {
+fn c9_response_needs_committed_op() {
     let log = [op(1, 1)];
-    fires("C9", answered(&log, [answer(1, 2, number(2), 1)]));
-    // It may be told before the log shows it.
+    assert_violates("C9", check(&log, [response(1, 2, number(2), 1)]));
+    // A response may arrive before the checker sees its op.
     let mut replay = Replay::default();
-    replay.answered(&[], answer(1, 1, number(1), 0)).expect("open");
+    replay.check_response(&[], response(1, 1, number(1), 0)).expect("the check is deferred");
     replay.finish(&log).expect("explained by now");
 }
 
 #[test]
-fn c9_time_does_not_go_back() {
+fn c9_respects_real_time_order() {
     let log = [op(1, 1), op(2, 1)];
-    fires("C9", answered(&log, [answer(1, 1, number(1), 2)]));
+    assert_violates("C9", check(&log, [response(1, 1, number(1), 2)]));
 
-    let get = |result, after| Answer { command: read(), ..answer(1, 1 << 63, result, after) };
-    answered(&log, [get(text("2"), 2)]).expect("what the key holds");
-    answered(&log, [get(text("1"), 1), get(text("2"), 1)]).expect("of two at the same time, either");
-    fires("C9", answered(&log, [get(text("1"), 2)]));
-    fires("C9", answered(&log, [get(text("3"), 0)]));
+    let get = |result, after| Response { command: read(), ..response(1, 1 << 63, result, after) };
+    check(&log, [get(text("2"), 2)]).expect("the current value");
+    check(&log, [get(text("1"), 1), get(text("2"), 1)]).expect("a concurrent read may see either value");
+    assert_violates("C9", check(&log, [get(text("1"), 2)]));
+    assert_violates("C9", check(&log, [get(text("3"), 0)]));
 }

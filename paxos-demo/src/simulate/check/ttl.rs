@@ -1,11 +1,11 @@
 //! C14: a TTL lock has one holder at a time, and expired keys do not keep the store full.
 //!
-//! Both are judged in true time, from what clients see. The timestamps in the log are what is being tested.
+//! Both are checked in true time, from the clients' observations, because the log's timestamps are under test.
 
 use std::ops::Range;
 
 use crate::store::Command;
-use electrode_replica::simulate::weather::MS;
+use electrode_replica::simulate::fault_profile::MS;
 use electrode_replica::simulate::{Checked, Committed, Violation};
 
 /// The key of the lock.
@@ -15,7 +15,7 @@ pub(in super::super) const TTL_MS: u64 = 500;
 /// Cluster time can lag by the delay of a clock report, which the faults keep below this.
 const SLACK_MS: u64 = 200;
 
-/// The key of a command that sets a TTL.
+/// Returns the key of a command that sets a TTL.
 pub(in super::super) fn expiring_key(command: &[u8]) -> Option<&[u8]> {
     if let Ok(Command::SetWith { key, .. }) = Command::parse(command) { Some(key) } else { None }
 }
@@ -40,7 +40,7 @@ impl TtlChecker {
         self.ops_seen = log.len();
     }
 
-    /// A client acquired the lock at some moment of `call`.
+    /// Checks an acquisition of the lock, which happened at some time during `call`.
     pub(in super::super) fn granted(&mut self, call: Range<u64>) -> Checked {
         let apart_ms = |other: &Range<u64>| {
             call.end.saturating_sub(other.start).max(other.end.saturating_sub(call.start)) / MS
@@ -53,7 +53,7 @@ impl TtlChecker {
         Ok(())
     }
 
-    /// A write that was sent at `sent_at` was refused because the store is full.
+    /// Checks a write that was sent at `sent_at` and refused because the store is full.
     pub(in super::super) fn refused(&self, sent_at: u64) -> Checked {
         let expired_ms = (sent_at.saturating_sub(self.filled_at) / MS).saturating_sub(TTL_MS);
         if expired_ms <= SLACK_MS {

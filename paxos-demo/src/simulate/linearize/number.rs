@@ -1,42 +1,41 @@
-//! The model of one key that holds a number: what tests of clusters ask a store for.
+//! The model of one integer key, as used by cluster tests.
 //!
-//! Let every write bring a number that no other brings. Then a read names the write that it saw, an
-//! increment names its predecessor, and the search hardly ever has to guess. That needs increments by numbers
-//! that no other adds, few removals, and few requests without an answer a key: a long run does well to go on to
-//! fresh keys now and then.
+//! If every write produces a unique number, each read identifies its write and each increment its
+//! predecessor, so the search rarely backtracks. That needs unique increments, few deletes and few unanswered
+//! requests per key. A long run should therefore move on to fresh keys periodically.
 
 use std::collections::{HashMap, HashSet};
 
 use super::{Model, Operation};
 
-/// Sums of unanswered increments that are looked at; there are up to two to the power of these increments.
+/// Limits the subset sums of unanswered increments, whose number is exponential.
 const SUMS_MAX: usize = 1024;
 
-/// What is asked of a key.
+/// A request for a key.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Request {
-    /// Its number.
+    /// Reads the value.
     Get,
-    /// Set it.
+    /// Sets the value.
     Set(i64),
-    /// Remove it.
+    /// Deletes the key.
     Del,
-    /// Add to it; an absent one counts as zero.
+    /// Increments the value. An absent key counts as zero.
     IncrBy(i64),
 }
 
-/// What is answered.
+/// A response.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
-    /// No such key: to `Get` and `Del`.
+    /// `Get` or `Del` found no key.
     Absent,
-    /// Done: to `Set` and `Del`.
+    /// `Set` or `Del` succeeded.
     Done,
-    /// The number, to `Get`; the new one, to `IncrBy`.
+    /// The value that `Get` read or `IncrBy` produced.
     Number(i64),
 }
 
-/// A key.
+/// The model of an integer key.
 #[derive(Copy, Clone, Debug)]
 pub struct NumberKey;
 
@@ -65,15 +64,15 @@ impl Model for NumberKey {
         }
     }
 
-    fn is_read(request: &Request, answer: &Answer) -> bool {
-        *request == Request::Get || (*request == Request::Del && *answer == Answer::Absent)
+    fn is_read(request: &Request, response: &Answer) -> bool {
+        *request == Request::Get || (*request == Request::Del && *response == Answer::Absent)
     }
 
-    fn needs(request: &Request, answer: &Answer) -> Option<Option<i64>> {
-        match (*request, *answer) {
+    fn needs(request: &Request, response: &Answer) -> Option<Option<i64>> {
+        match (*request, *response) {
             (Request::Get, Answer::Number(number)) => Some(Some(number)),
             (Request::Get, _) => Some(None),
-            // A sum may have been made from an absent key, too.
+            // If `sum == by`, the key may have been absent or zero.
             (Request::IncrBy(by), Answer::Number(sum)) if sum != by => Some(Some(sum.wrapping_sub(by))),
             _ => None,
         }
@@ -84,7 +83,7 @@ impl Model for NumberKey {
         for number in history.iter().filter_map(written) {
             *origins.entry(number).or_insert(0) += 1;
         }
-        // What increments without an answer can add, in any number and order.
+        // All subset sums of the unanswered increments.
         let mut sums: HashSet<i64> = HashSet::new();
         for operation in history.iter().filter(|operation| operation.answered.is_none()) {
             if let Request::IncrBy(by) = operation.request {
@@ -111,22 +110,20 @@ impl Model for NumberKey {
         once
     }
 
-    /// Gibbons and Korach: a number and all that saw it form a zone, from the first answer to the last call.
-    /// If the first answer comes first, the key held the number all that time; else at some time between
-    /// the last call and the first answer. In both cases the earlier of the two is when to write it, among
-    /// writes that may be next. Numbers that came from one another by increments are one zone: nothing comes
-    /// between them.
+    /// Uses the zones of Gibbons and Korach. The operations that wrote or read a value form a zone, bounded
+    /// by their first response and last invocation. The earlier bound is the best time to place the write.
+    /// Values linked by increments share a zone, because no other write can come between them.
     fn hints(history: &[NumberOperation]) -> Vec<u64> {
         let origin_of: HashMap<i64, i64> =
-            history.iter().filter_map(|o| Some((written(o)?, seen(o)?))).collect();
-        // Number to the one that the first of its chain began with.
+            history.iter().filter_map(|o| Some((written(o)?, observed(o)?))).collect();
+        // Maps each value to the start of its chain of increments.
         let mut roots: HashMap<i64, i64> = HashMap::new();
         let mut root = |number: i64| {
             let (mut at, mut steps) = (number, Vec::new());
             let found = loop {
                 match (roots.get(&at), origin_of.get(&at)) {
                     (Some(known), _) => break *known,
-                    // Numbers that are not unique may go in circles.
+                    // Values that are not unique can form cycles.
                     (None, Some(origin)) if steps.len() <= history.len() => {
                         steps.push(at);
                         at = *origin;
@@ -137,11 +134,11 @@ impl Model for NumberKey {
             roots.extend(steps.into_iter().map(|step| (step, found)));
             found
         };
-        // Number to (first answer, last call).
+        // Maps each value to (first response, last invocation).
         let mut zones: HashMap<i64, (u64, u64)> = HashMap::new();
         let mut zone_of = Vec::with_capacity(history.len());
         for operation in history {
-            let number = written(operation).or(seen(operation)).map(&mut root);
+            let number = written(operation).or(observed(operation)).map(&mut root);
             zone_of.push(number);
             let Some(number) = number else { continue };
             let answered = operation.answered.as_ref().map_or(u64::MAX, |(at, _)| *at);
@@ -150,9 +147,9 @@ impl Model for NumberKey {
         }
         let hint = |(operation, number): (&NumberOperation, Option<i64>)| match number {
             Some(number) => {
-                let (first_answer, last_call) = zones[&number];
-                // Nobody answered and nobody saw it: not before there is a need.
-                if first_answer == u64::MAX { u64::MAX } else { first_answer.min(last_call) }
+                let (first_response, last_call) = zones[&number];
+                // Try an unanswered and unobserved write last.
+                if first_response == u64::MAX { u64::MAX } else { first_response.min(last_call) }
             }
             None if operation.answered.is_none() => u64::MAX,
             None => operation.called,
@@ -161,7 +158,7 @@ impl Model for NumberKey {
     }
 }
 
-/// The number that an operation leaves behind, if that is known.
+/// Returns the value that an operation wrote, if known.
 fn written(operation: &NumberOperation) -> Option<i64> {
     match (operation.request, &operation.answered) {
         (Request::Set(number), _) => Some(number),
@@ -170,8 +167,8 @@ fn written(operation: &NumberOperation) -> Option<i64> {
     }
 }
 
-/// The number that it found, if it says so.
-fn seen(operation: &NumberOperation) -> Option<i64> {
+/// Returns the value that an operation observed, if known.
+fn observed(operation: &NumberOperation) -> Option<i64> {
     match (operation.request, &operation.answered) {
         (Request::Get, Some((_, Answer::Number(number)))) => Some(*number),
         (Request::IncrBy(by), Some((_, Answer::Number(number)))) => Some(number.wrapping_sub(by)),

@@ -1,4 +1,4 @@
-//! Depth first through the orders of a history, with a memory of configurations that were visited.
+//! A depth-first search over the orders of a history, which memoises visited configurations.
 
 use std::collections::HashMap;
 use std::fmt::Write;
@@ -8,45 +8,45 @@ use super::window::{Candidates, Span, Window};
 use super::{Failure, Model, Operation};
 
 /// Operations shown at the end of the best order.
-const SHOWN: usize = 12;
+const OPERATIONS_SHOWN: usize = 12;
 
-/// An operation with an answer.
+/// An operation with a response.
 struct Answered<M: Model> {
     span: Span,
     request: M::Request,
-    answer: M::Answer,
+    response: M::Answer,
     is_read: bool,
-    /// The state that it needs, if that state does not come back.
+    /// The state that the operation requires, if that state cannot recur.
     needs: Option<M::State>,
     hint: u64,
 }
 
-/// Operations without an answer that ask the same, in the order of their calls.
+/// Identical requests without a response, in invocation order.
 struct Unanswered<M: Model> {
     request: M::Request,
     called: Vec<u64>,
     hints: Vec<u64>,
 }
 
-/// How many of each [`Unanswered`] are used. Shared, for it seldom changes.
+/// How many of each [`Unanswered`] class are used. Shared, because it rarely changes.
 type Used = Rc<[u32]>;
-/// The first operation that is not placed, the window behind it, the state.
+/// A configuration: the first unplaced operation, the bitmap of placed ones after it, and the state.
 type Key<M> = (u32, Box<[u64]>, <M as Model>::State);
 
-/// A way to go on.
+/// The operation to place next.
 #[derive(Copy, Clone)]
 enum Choice {
     Answered(usize),
     Unanswered(usize),
 }
 
-/// A configuration with ways to go on, and how to return to it.
+/// A backtracking point.
 struct Frame<M: Model> {
     state: M::State,
     used: Used,
-    /// Length of the order when it was reached.
+    /// The length of the order at this point.
     order: usize,
-    /// The next one is last.
+    /// The untried choices, best last.
     choices: Vec<Choice>,
 }
 
@@ -57,18 +57,18 @@ pub(super) struct Search<M: Model> {
     state: M::State,
     used: Used,
     order: Vec<usize>,
-    /// How many operations that are not placed need a state that does not come back.
+    /// For each state that cannot recur, the number of unplaced operations that require it.
     waiting: HashMap<M::State, u32>,
     /// For each configuration the smallest sets of unanswered operations with which it was visited.
     visited: HashMap<Key<M>, Vec<Used>>,
-    /// The longest order, and what it ends in.
+    /// The length and description of the longest order so far.
     best: (usize, String),
 }
 
 impl<M: Model> Search<M> {
     pub fn new(history: &[Operation<M>]) -> Self {
         let hints = M::hints(history);
-        assert_eq!(hints.len(), history.len(), "a hint an operation");
+        assert_eq!(hints.len(), history.len(), "one hint per operation");
         let mut sorted: Vec<_> = history.iter().zip(hints).collect();
         sorted.sort_by_key(|(operation, _)| operation.called);
 
@@ -79,7 +79,7 @@ impl<M: Model> Search<M> {
         let mut class_of: HashMap<M::Request, usize> = HashMap::new();
         for (operation, hint) in sorted {
             let request = operation.request.clone();
-            let Some((at, answer)) = &operation.answered else {
+            let Some((at, response)) = &operation.answered else {
                 let class = *class_of.entry(request.clone()).or_insert_with(|| {
                     unanswered.push(Unanswered { request, called: Vec::new(), hints: Vec::new() });
                     unanswered.len() - 1
@@ -90,12 +90,12 @@ impl<M: Model> Search<M> {
             };
             assert!(operation.called <= *at, "answered before it was called: {operation:?}");
             let span = Span { called: operation.called, answered: *at };
-            let is_read = M::is_read(&request, answer);
-            let needs = M::needs(&request, answer).filter(|state| once.contains(state));
+            let is_read = M::is_read(&request, response);
+            let needs = M::needs(&request, response).filter(|state| once.contains(state));
             if let Some(state) = &needs {
                 *waiting.entry(state.clone()).or_insert(0) += 1;
             }
-            answered.push(Answered { span, request, answer: answer.clone(), is_read, needs, hint });
+            answered.push(Answered { span, request, response: response.clone(), is_read, needs, hint });
         }
         Self {
             window: Window::new(answered.iter().map(|operation| operation.span).collect()),
@@ -139,7 +139,7 @@ impl<M: Model> Search<M> {
                 self.state = frame.state.clone();
                 self.used = Rc::clone(&frame.used);
                 let (choice, length) = (frame.choices.pop(), frame.order);
-                self.take_back(length);
+                self.backtrack(length);
                 match choice {
                     Some(choice) => {
                         self.take(choice);
@@ -151,15 +151,15 @@ impl<M: Model> Search<M> {
         }
     }
 
-    /// Places all reads that fit, and finds the candidates that are left then. (A write that would change
-    /// nothing now must not go at once: it may be needed later.)
+    /// Places all reads that match the state, and updates the candidates. A write that would change nothing
+    /// now is not placed, because it may be needed later.
     fn place_reads(&mut self, candidates: &mut Candidates) {
         loop {
             self.window.candidates(candidates);
             let before = self.order.len();
             for &i in &candidates.operations {
                 let operation = &self.answered[i];
-                if operation.is_read && M::apply(&self.state, &operation.request).1 == operation.answer {
+                if operation.is_read && M::apply(&self.state, &operation.request).1 == operation.response {
                     self.place(i);
                 }
             }
@@ -177,17 +177,17 @@ impl<M: Model> Search<M> {
         }
     }
 
-    /// Undoes what was placed since the order had this length.
-    fn take_back(&mut self, length: usize) {
+    /// Truncates the order to `length`.
+    fn backtrack(&mut self, length: usize) {
         for i in self.order.drain(length..).rev() {
-            self.window.take_back(i);
+            self.window.remove(i);
             if let Some(state) = &self.answered[i].needs {
                 *self.waiting.get_mut(state).expect("counted at the start") += 1;
             }
         }
     }
 
-    /// Remembers the configuration. It is not new if it was visited with no more unanswered operations used.
+    /// Records the configuration. Returns `false` if it was visited before with a subset of the unanswered operations.
     fn is_new(&mut self, candidates: &Candidates) -> bool {
         let (first, words) = self.window.key(candidates);
         let visits = self.visited.entry((first, words, self.state.clone())).or_default();
@@ -199,29 +199,29 @@ impl<M: Model> Search<M> {
         true
     }
 
-    /// The ways to go on, the best last.
+    /// Returns the operations that can be placed next, best last.
     fn choices(&self, candidates: &Candidates) -> Vec<Choice> {
-        let mut ways = Vec::new();
-        // Who needs this state now or never, beside the operation that would end it.
+        let mut ranked = Vec::new();
+        // The state must not change while other operations still require it.
         let waiting = self.waiting.get(&self.state).copied().unwrap_or(0);
         for &i in &candidates.operations {
             let operation = &self.answered[i];
-            let (state, answer) = M::apply(&self.state, &operation.request);
+            let (state, response) = M::apply(&self.state, &operation.request);
             let others = waiting - u32::from(operation.needs.as_ref() == Some(&self.state));
-            if answer == operation.answer && (others == 0 || state == self.state) {
-                ways.push((operation.hint, Choice::Answered(i)));
+            if response == operation.response && (others == 0 || state == self.state) {
+                ranked.push((operation.hint, Choice::Answered(i)));
             }
         }
         for (class, operations) in self.unanswered.iter().enumerate().filter(|_| waiting == 0) {
             let next = self.used[class] as usize;
             let called = operations.called.get(next).is_some_and(|called| *called <= candidates.until);
             if called && M::apply(&self.state, &operations.request).0 != self.state {
-                ways.push((operations.hints[next], Choice::Unanswered(class)));
+                ranked.push((operations.hints[next], Choice::Unanswered(class)));
             }
         }
-        // Stable: where hints are equal, those with an answer are tried first.
-        ways.sort_by_key(|(hint, _)| *hint);
-        ways.into_iter().rev().map(|(_, choice)| choice).collect()
+        // The sort is stable, so answered operations win ties.
+        ranked.sort_by_key(|(hint, _)| *hint);
+        ranked.into_iter().rev().map(|(_, choice)| choice).collect()
     }
 
     fn take(&mut self, choice: Choice) {
@@ -245,21 +245,21 @@ impl<M: Model> Search<M> {
             return;
         }
         let show = |text: &mut String, i: usize| {
-            let Answered { span, request, answer, .. } = &self.answered[i];
-            let _ = writeln!(text, "    [{}..{}] {request:?} = {answer:?}", span.called, span.answered);
+            let Answered { span, request, response, .. } = &self.answered[i];
+            let _ = writeln!(text, "    [{}..{}] {request:?} = {response:?}", span.called, span.answered);
         };
         let mut text = String::from("  the best order ends in\n");
-        for &i in &self.order[self.order.len().saturating_sub(SHOWN)..] {
+        for &i in &self.order[self.order.len().saturating_sub(OPERATIONS_SHOWN)..] {
             show(&mut text, i);
         }
         let _ =
             writeln!(text, "  after which the state is {:?}. Candidates for the next operation:", self.state);
-        for &i in candidates.operations.iter().take(SHOWN) {
+        for &i in candidates.operations.iter().take(OPERATIONS_SHOWN) {
             show(&mut text, i);
         }
         let waiting = (0..self.answered.len())
             .filter(|i| !self.window.contains(*i) && self.answered[*i].needs.as_ref() == Some(&self.state));
-        for (n, i) in waiting.take(SHOWN).enumerate() {
+        for (n, i) in waiting.take(OPERATIONS_SHOWN).enumerate() {
             if n == 0 {
                 let _ = writeln!(text, "  and this state, which cannot recur, is still needed by");
             }

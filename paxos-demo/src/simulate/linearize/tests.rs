@@ -1,5 +1,4 @@
-//! Histories that are linearizable by the way they are made, the same with one thing wrong, and small ones
-//! on which stateright's tester, which tries every order, is asked too.
+//! Tests with histories that are linearizable by construction, with corrupted ones, and against stateright's exhaustive tester.
 
 mod history;
 
@@ -10,8 +9,8 @@ use self::history::{Event, Mix, Script};
 use super::number::{Answer, NumberKey, NumberOperation, Request};
 use super::*;
 
-fn answered(called: u64, answered: u64, request: Request, answer: Answer) -> NumberOperation {
-    Operation { called, request, answered: Some((answered, answer)) }
+fn answered(called: u64, answered: u64, request: Request, response: Answer) -> NumberOperation {
+    Operation { called, request, answered: Some((answered, response)) }
 }
 
 fn unanswered(called: u64, request: Request) -> NumberOperation {
@@ -26,7 +25,7 @@ fn get(called: u64, at: u64, number: i64) -> NumberOperation {
     answered(called, at, Request::Get, Answer::Number(number))
 }
 
-fn is_fine(history: &[NumberOperation]) -> bool {
+fn is_linearizable(history: &[NumberOperation]) -> bool {
     match check(history, BUDGET) {
         Ok(()) => true,
         Err(Failure::NotLinearizable { .. }) => false,
@@ -35,20 +34,20 @@ fn is_fine(history: &[NumberOperation]) -> bool {
 }
 
 #[test]
-fn what_a_register_may_and_may_not_answer() {
-    let fine: [&[NumberOperation]; 9] = [
+fn known_histories_get_expected_verdicts() {
+    let valid: [&[NumberOperation]; 9] = [
         &[],
         &[set(0, 1, 5), get(2, 3, 5)],
         // Concurrent: the read may be before or after.
         &[set(0, 10, 5), get(1, 2, 5)],
         &[set(0, 10, 5), answered(1, 2, Request::Get, Answer::Absent)],
-        // Called at the very time of the answer counts as concurrent.
+        // An invocation at the time of a response is concurrent with it.
         &[set(0, 5, 1), answered(5, 6, Request::Get, Answer::Absent)],
-        // Without an answer: late, at once, or never.
+        // An unanswered write takes effect late, at once or never.
         &[unanswered(0, Request::Set(5)), answered(1, 2, Request::Get, Answer::Absent), get(9, 10, 5)],
         &[unanswered(0, Request::Set(5)), get(1, 2, 5)],
         &[unanswered(0, Request::Set(5)), answered(8, 9, Request::Get, Answer::Absent)],
-        // Two of the same kind without an answer, both needed.
+        // Two identical unanswered requests are both needed.
         &[
             unanswered(0, Request::IncrBy(1)),
             unanswered(1, Request::IncrBy(1)),
@@ -56,14 +55,14 @@ fn what_a_register_may_and_may_not_answer() {
             answered(5, 6, Request::IncrBy(1), Answer::Number(3)),
         ],
     ];
-    for history in fine {
-        assert!(is_fine(history), "{history:?}");
+    for history in valid {
+        assert!(is_linearizable(history), "{history:?}");
     }
-    let wrong: [&[NumberOperation]; 8] = [
+    let invalid: [&[NumberOperation]; 8] = [
         &[get(0, 1, 5)],
-        // A write that was answered is gone.
+        // An acknowledged write is lost.
         &[set(0, 1, 5), answered(2, 3, Request::Get, Answer::Absent)],
-        // A read that is too early, even for a write that nobody answered.
+        // A read precedes the write, whether or not that was answered.
         &[get(0, 1, 5), set(2, 3, 5)],
         &[get(0, 1, 5), unanswered(2, Request::Set(5))],
         // A stale read: the old number after the new one was seen.
@@ -82,13 +81,13 @@ fn what_a_register_may_and_may_not_answer() {
             answered(3, 6, Request::Del, Answer::Done),
         ],
     ];
-    for history in wrong {
-        assert!(!is_fine(history), "{history:?}");
+    for history in invalid {
+        assert!(!is_linearizable(history), "{history:?}");
     }
 }
 
 #[test]
-fn a_failure_says_where_the_history_ends_to_make_sense() {
+fn failure_shows_where_best_order_ends() {
     let history = [set(0, 1, 1), set(2, 3, 2), get(4, 5, 2), get(6, 7, 1), get(8, 9, 2)];
     let failure = check_keys([("a", &history[..3]), ("b", &history[..])], BUDGET).unwrap_err();
     assert_eq!(failure.key, "\"b\"");
@@ -103,7 +102,7 @@ fn a_failure_says_where_the_history_ends_to_make_sense() {
     }
 }
 
-/// The object as stateright knows one.
+/// The model, as a stateright specification.
 #[derive(Clone)]
 struct Oracle(Option<i64>);
 
@@ -112,19 +111,19 @@ impl SequentialSpec for Oracle {
     type Ret = Answer;
 
     fn invoke(&mut self, request: &Request) -> Answer {
-        let (state, answer) = NumberKey::apply(&self.0, request);
+        let (state, response) = NumberKey::apply(&self.0, request);
         self.0 = state;
-        answer
+        response
     }
 }
 
-/// Asks stateright. A client that gets no answer calls under a new name from then on.
+/// Returns stateright's verdict. A client continues under a new ID after an unanswered request.
 fn oracle(events: &[Event]) -> bool {
     let mut tester = LinearizabilityTester::new(Oracle(None));
     for event in events {
         match *event {
             Event::Call(client, request) => tester.on_invoke(client, request).map(drop).unwrap(),
-            Event::Answer(client, answer) => tester.on_return(client, answer).map(drop).unwrap(),
+            Event::Answer(client, response) => tester.on_return(client, response).map(drop).unwrap(),
         }
     }
     tester.is_consistent()
@@ -136,11 +135,11 @@ fn agrees_with_stateright_on_small_histories() {
     for seed in 0..6000 {
         let mut script =
             Script::new(seed, Mix { clients: 3, operations: 8, lost_percent: 20, ..Mix::small() });
-        // Few numbers, some answers wrong: both verdicts are common.
+        // With few values and some corrupted responses, both verdicts are common.
         if seed % 3 > 0 {
-            script.spoil();
+            script.corrupt();
         }
-        let ours = is_fine(&script.operations());
+        let ours = is_linearizable(&script.operations());
         let theirs = oracle(&script.events());
         assert_eq!(ours, theirs, "seed {seed}: {:#?}", script.operations());
         verdicts[usize::from(ours)] += 1;
@@ -148,7 +147,6 @@ fn agrees_with_stateright_on_small_histories() {
     assert!(verdicts.iter().all(|n| *n > 1000), "{verdicts:?}");
 }
 
-/// Any order of trying finds the same.
 #[test]
 fn hints_do_not_change_the_verdict() {
     struct Unhinted;
@@ -162,30 +160,29 @@ fn hints_do_not_change_the_verdict() {
         fn apply(state: &Option<i64>, request: &Request) -> (Option<i64>, Answer) {
             NumberKey::apply(state, request)
         }
-        fn is_read(request: &Request, answer: &Answer) -> bool {
-            NumberKey::is_read(request, answer)
+        fn is_read(request: &Request, response: &Answer) -> bool {
+            NumberKey::is_read(request, response)
         }
     }
     for seed in 0..2000 {
         let mut script = Script::new(seed, Mix { operations: 12, lost_percent: 10, ..Mix::small() });
         if seed % 2 == 0 {
-            script.spoil();
+            script.corrupt();
         }
         let history = script.operations();
         let unhinted: Vec<Operation<Unhinted>> = history
             .iter()
             .map(|o| Operation { called: o.called, request: o.request, answered: o.answered })
             .collect();
-        assert_eq!(is_fine(&history), check(&unhinted, BUDGET).is_ok(), "seed {seed}");
+        assert_eq!(is_linearizable(&history), check(&unhinted, BUDGET).is_ok(), "seed {seed}");
     }
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whatever is made by the rules is accepted, and refused once a read saw what it cannot have seen.
     #[test]
-    fn a_valid_history_is_accepted_and_a_spoilt_one_is_not(
+    fn valid_history_passes_and_corrupted_one_fails(
         seed: u64,
         clients in 1usize..16,
         lost_percent in 0u32..3,
@@ -193,15 +190,15 @@ proptest! {
     ) {
         let mix = Mix { clients, operations: 400, lost_percent, ..Mix::large() };
         let mut history = Script::new(seed, mix).operations();
-        prop_assert!(is_fine(&history));
-        prop_assume!(history::plant(&mut history, kind));
-        prop_assert!(!is_fine(&history));
+        prop_assert!(is_linearizable(&history));
+        prop_assume!(history::inject_anomaly(&mut history, kind));
+        prop_assert!(!is_linearizable(&history));
     }
 }
 
-/// The size of a run against a real cluster: many keys one after the other, a dozen clients at each, open ends.
+/// The size of a run against a real cluster: many keys, twelve clients, and some unanswered requests.
 #[test]
-fn a_hundred_thousand_operations_are_checked() {
+fn scales_to_100_000_operations() {
     let mut keys: Vec<_> = (0..100)
         .map(|key| {
             let mix = Mix { clients: 12, operations: 1000, lost_percent: 1, ..Mix::large() };
@@ -211,21 +208,20 @@ fn a_hundred_thousand_operations_are_checked() {
     assert_eq!(check_keys(keys.iter().map(Vec::as_slice).enumerate(), BUDGET), Ok(100_000));
 
     // One lost write in all of them is found.
-    assert!(history::plant(&mut keys[50], 0));
+    assert!(history::inject_anomaly(&mut keys[50], 0));
     let failure = check_keys(keys.iter().map(Vec::as_slice).enumerate(), BUDGET).unwrap_err();
     assert_eq!(failure.key, "50");
 }
 
-/// One key alone, everybody at it.
 #[test]
-fn sixty_four_clients_at_one_key_are_checked() {
+fn scales_to_64_clients_on_one_key() {
     let mix = Mix { clients: 64, operations: 20_000, del_percent: 0, ..Mix::large() };
     assert_eq!(check(&Script::new(7, mix).operations(), 100_000), Ok(()));
 }
 
 /// One client stalls while thousands of requests overtake it.
 #[test]
-fn a_stalled_request_does_not_make_the_search_slow() {
+fn stalled_request_keeps_search_fast() {
     let mut history = vec![set(0, 1_000_000, -1)];
     for i in 0..20_000 {
         let at = 10 * i + 1;
@@ -234,14 +230,14 @@ fn a_stalled_request_does_not_make_the_search_slow() {
     }
     history.push(get(300_000, 300_001, -1));
     assert_eq!(check(&history, 100_000), Ok(()));
-    // It took effect before it was answered, but not twice.
+    // The stalled write cannot take effect twice.
     history.push(set(300_002, 300_003, 7));
     history.push(get(2_000_000, 2_000_001, -1));
-    assert!(!is_fine(&history));
+    assert!(!is_linearizable(&history));
 }
 
 #[test]
-fn a_budget_that_is_too_small_is_no_verdict() {
+fn exhausted_budget_is_undecided() {
     let mut history: Vec<_> = (0..30).map(|i| set(0, 100, i)).collect();
     history.push(get(200, 300, 77));
     assert!(matches!(check(&history, 1000), Err(Failure::Undecided { steps: 1000 })));

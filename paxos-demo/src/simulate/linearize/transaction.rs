@@ -1,18 +1,18 @@
-//! The model of a few keys that are asked together. A history of it that is linearizable is strictly serializable.
+//! The model of transactions over several integer keys. A linearizable history of it is strictly serializable.
 
 use super::Model;
 use super::number::{Answer, NumberKey, Request};
 
-/// Requests with nothing in between, each for one of the keys.
+/// Requests that execute atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Transaction {
-    /// What its client has read of the keys that it watches. One that was turned down belongs into no history.
+    /// The values that the client read from its watched keys. Omit aborted transactions from the history.
     pub relies_on: Vec<(usize, Option<i64>)>,
-    /// In this order.
+    /// The key index and request of each step, in order.
     pub requests: Vec<(usize, Request)>,
 }
 
-/// So many keys that hold numbers.
+/// The model of `N` integer keys.
 #[derive(Copy, Clone, Debug)]
 pub struct NumberKeys<const N: usize>;
 
@@ -26,15 +26,15 @@ impl<const N: usize> Model for NumberKeys<N> {
     }
 
     fn apply(state: &Self::State, transaction: &Transaction) -> (Self::State, Vec<Answer>) {
-        let (mut state, mut answers) = (*state, Vec::new());
+        let (mut state, mut responses) = (*state, Vec::new());
         if transaction.relies_on.iter().all(|(key, seen)| state[*key] == *seen) {
             for (key, request) in &transaction.requests {
-                let (next, answer) = NumberKey::apply(&state[*key], request);
+                let (next, response) = NumberKey::apply(&state[*key], request);
                 state[*key] = next;
-                answers.push(answer);
+                responses.push(response);
             }
         }
-        (state, answers)
+        (state, responses)
     }
 
     fn is_read(transaction: &Transaction, _: &Vec<Answer>) -> bool {
@@ -48,31 +48,31 @@ mod tests {
     use super::*;
     use {Answer::*, Request::*};
 
-    /// All of them overlap.
-    fn at_once(
+    /// Returns a transaction that is concurrent with all others.
+    fn concurrent(
         relies_on: &[(usize, Option<i64>)],
         requests: &[(usize, Request)],
-        answers: &[Answer],
+        responses: &[Answer],
     ) -> Operation<NumberKeys<2>> {
         let request = Transaction { relies_on: relies_on.into(), requests: requests.into() };
-        Operation { called: 0, request, answered: Some((1, answers.into())) }
+        Operation { called: 0, request, answered: Some((1, responses.into())) }
     }
 
     #[test]
-    fn half_a_transaction_is_noticed() {
-        let write = at_once(&[], &[(0, Set(1)), (1, Set(1))], &[Done, Done]);
-        for (seen, is_right) in
+    fn partial_transaction_is_detected() {
+        let write = concurrent(&[], &[(0, Set(1)), (1, Set(1))], &[Done, Done]);
+        for (seen, is_valid) in
             [([Absent, Absent], true), ([Number(1), Number(1)], true), ([Number(1), Absent], false)]
         {
-            let read = at_once(&[], &[(0, Get), (1, Get)], &seen);
-            assert_eq!(check(&[write.clone(), read], BUDGET).is_ok(), is_right, "{seen:?}");
+            let read = concurrent(&[], &[(0, Get), (1, Get)], &seen);
+            assert_eq!(check(&[write.clone(), read], BUDGET).is_ok(), is_valid, "{seen:?}");
         }
     }
 
     #[test]
-    fn write_skew_is_noticed() {
-        let [one, other] = [0, 1].map(|key| at_once(&[(1 - key, None)], &[(key, Set(1))], &[Done]));
-        assert!(check(std::slice::from_ref(&one), BUDGET).is_ok());
-        assert!(check(&[one, other], BUDGET).is_err());
+    fn write_skew_is_detected() {
+        let [first, second] = [0, 1].map(|key| concurrent(&[(1 - key, None)], &[(key, Set(1))], &[Done]));
+        assert!(check(std::slice::from_ref(&first), BUDGET).is_ok());
+        assert!(check(&[first, second], BUDGET).is_err());
     }
 }

@@ -1,14 +1,14 @@
-//! Which operations are placed, and which may be placed next.
+//! Tracks which operations the search has placed in its order, and which may come next.
 
-/// Times of an operation that was answered.
+/// The invocation and response times of an operation.
 #[derive(Copy, Clone, Debug)]
 pub(super) struct Span {
     pub called: u64,
     pub answered: u64,
 }
 
-/// A set over operations in the order of their calls. All before `first` are in it; of those behind, only
-/// some that overlap with the first that is not.
+/// The set of placed operations, indexed in invocation order. It contains all before `first`, and later ones
+/// only if they overlap `first`.
 #[derive(Debug)]
 pub(super) struct Window {
     spans: Vec<Span>,
@@ -17,18 +17,18 @@ pub(super) struct Window {
     count: usize,
 }
 
-/// What may be next: every operation that was called before any that is not placed was answered.
+/// The operations that may come next: those invoked before the earliest response of an unplaced operation.
 #[derive(Debug, Default)]
 pub(super) struct Candidates {
     pub operations: Vec<usize>,
-    /// The earliest answer among those that are not placed.
+    /// The earliest response time of an unplaced operation.
     pub until: u64,
-    /// Everything from here on is not placed.
+    /// No operation from this index on is placed.
     end: usize,
 }
 
 impl Window {
-    /// Nothing is placed. `spans` are in the order of their calls.
+    /// Creates an empty set. `spans` must be in invocation order.
     pub fn new(spans: Vec<Span>) -> Self {
         let placed = vec![0; spans.len().div_ceil(64)];
         Self { spans, placed, first: 0, count: 0 }
@@ -38,7 +38,6 @@ impl Window {
         self.count == self.spans.len()
     }
 
-    /// How many are placed.
     pub fn count(&self) -> usize {
         self.count
     }
@@ -48,13 +47,13 @@ impl Window {
         self.placed[i / 64] |= 1 << (i % 64);
         self.count += 1;
         while self.first < self.spans.len() && self.contains(self.first) {
-            // A whole word at a time where one operation was slow and thousands overtook it.
+            // Skip up to a word at a time, in case thousands of operations overtook a slow one.
             let ones = (self.placed[self.first / 64] >> (self.first % 64)).trailing_ones() as usize;
             self.first += ones;
         }
     }
 
-    pub fn take_back(&mut self, i: usize) {
+    pub fn remove(&mut self, i: usize) {
         debug_assert!(self.contains(i));
         self.placed[i / 64] &= !(1 << (i % 64));
         self.count -= 1;
@@ -65,7 +64,7 @@ impl Window {
         self.placed[i / 64] >> (i % 64) & 1 == 1
     }
 
-    /// Finds what may be next.
+    /// Computes the operations that may come next.
     pub fn candidates(&self, into: &mut Candidates) {
         into.operations.clear();
         into.until = u64::MAX;
@@ -77,7 +76,7 @@ impl Window {
                 continue;
             }
             let span = self.spans[i];
-            // Later ones are called even later, and so answered: they cannot lower the limit.
+            // Later operations start even later, so they cannot lower the limit.
             if span.called > into.until {
                 break;
             }
@@ -88,7 +87,7 @@ impl Window {
         into.end = i.min(self.spans.len());
     }
 
-    /// The set in few words: the first that is missing, and the bits up to where everything is missing.
+    /// Returns a compact encoding of the set: the first unplaced index, and the bitmap up to the last placed one.
     pub fn key(&self, candidates: &Candidates) -> (u32, Box<[u64]>) {
         let (from, shift) = (self.first / 64, self.first % 64);
         let to = candidates.end.div_ceil(64);
@@ -118,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_called_before_the_first_answer_may_be_next() {
+    fn candidates_precede_earliest_response() {
         let mut window = window(&[(0, 10), (1, 5), (5, 7), (6, 20)]);
         assert_eq!(next(&window), (vec![0, 1, 2], 5));
         window.place(1);
@@ -126,16 +125,16 @@ mod tests {
         window.place(2);
         window.place(0);
         assert_eq!(next(&window), (vec![3], 20));
-        window.take_back(0);
+        window.remove(0);
         assert_eq!(next(&window), (vec![0, 3], 10));
         window.place(0);
         window.place(3);
         assert!(window.is_complete());
     }
 
-    /// One operation is slow, a thousand overtake it: sets that differ have keys that differ.
+    /// A thousand operations overtake a slow one.
     #[test]
-    fn keys_tell_sets_apart() {
+    fn distinct_sets_have_distinct_keys() {
         let mut spans = vec![(0, 5000)];
         spans.extend((1..1000).map(|i| (2 * i, 2 * i + 1)));
         let mut window = window(&spans);
@@ -149,7 +148,7 @@ mod tests {
         }
         window.place(0);
         assert!(window.is_complete());
-        window.take_back(500);
+        window.remove(500);
         let mut candidates = Candidates::default();
         window.candidates(&mut candidates);
         assert_eq!((candidates.operations.as_slice(), candidates.until), (&[500][..], 1001));

@@ -9,16 +9,16 @@ use paxos_demo::key_file::edit::{self, Step};
 use tempfile::TempDir;
 
 use super::site::{REPLICAS, Site, on_both_backends, spec};
-use super::spoofer::Ear;
-use crate::common::{Redis, free_ports, patient, pause, run, stderr, wait_for};
+use super::spoofer::Sniffer;
+use crate::common::{Redis, free_ports, pause, run, stderr, wait_for, with_long_timeouts};
 
 /// Part of every key and value.
 const SECRET: &str = "confidential";
 
 /// A group with a client key and Redis listeners.
-struct Observed {
+struct CapturedCluster {
     site: Site,
-    capture: Ear,
+    capture: Sniffer,
     dir: TempDir,
 }
 
@@ -29,7 +29,7 @@ fn key(dir: &TempDir, arguments: &str) {
     assert!(output.status.success(), "{}", stderr(&output));
 }
 
-impl Observed {
+impl CapturedCluster {
     fn start(mut spec: paxos_demo::cluster::Spec, encrypts: bool) -> Self {
         let dir = tempfile::tempdir().unwrap();
         key(&dir, if encrypts { "new --encrypt keys.toml" } else { "new keys.toml" });
@@ -37,7 +37,7 @@ impl Observed {
         (spec.data_dir, spec.resp_port) = (Some(dir.path().into()), Some(free_ports(REPLICAS as u16)));
         spec.timeouts.request_timeout_ms = 30_000;
         let site = Site::start(spec);
-        let capture = Ear::lossless(site.cluster.fabric().unwrap().switch());
+        let capture = Sniffer::lossless(site.cluster.fabric().unwrap().switch());
         Self { site, capture, dir }
     }
 
@@ -86,7 +86,7 @@ impl Observed {
             key(&self.dir, &step);
             let ids = KeyFile::load(&self.site.cluster.key_file().unwrap()).unwrap().ids();
             for id in 0..REPLICAS {
-                self.site.renew(id, &ids);
+                self.site.reload_keys(id, &ids);
                 self.write_and_read();
             }
         }
@@ -96,7 +96,7 @@ impl Observed {
 /// The run without encryption proves that the capture would see a leak in each phase.
 fn capture(backend: BackendChoice) {
     for encrypts in [true, false] {
-        let mut group = Observed::start(spec(backend), encrypts);
+        let mut group = CapturedCluster::start(spec(backend), encrypts);
         group.write_and_read();
         assert_eq!(group.has_leaked(), !encrypts, "writes and reads");
 
@@ -127,8 +127,10 @@ fn capture(backend: BackendChoice) {
 }
 
 fn rotation(backend: BackendChoice) {
-    let (mut group, done) =
-        (Observed::start(patient(spec(backend)), false), std::sync::Arc::new(AtomicBool::new(false)));
+    let (mut group, done) = (
+        CapturedCluster::start(with_long_timeouts(spec(backend)), false),
+        std::sync::Arc::new(AtomicBool::new(false)),
+    );
     let (mut redis, is_done) = (group.redis(1), done.clone());
     let counter = std::thread::spawn(move || {
         for count in (1..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
@@ -163,15 +165,13 @@ fn rotation(backend: BackendChoice) {
 
 /// Only the followers' pinned logs hold the write, and the key file no longer has its key.
 #[test]
-fn a_write_in_the_pinned_logs_survives_a_crash_and_a_new_key() {
-    if !cfg!(feature = "ebpf")
-        || !crate::common::privileged("a_write_in_the_pinned_logs_survives_a_crash_and_a_new_key")
-    {
+fn pinned_log_survives_crash_and_key_change() {
+    if !cfg!(feature = "ebpf") || !crate::common::privileged("pinned_log_survives_crash_and_key_change") {
         return;
     }
     let mut spec = spec(BackendChoice::Ebpf);
     (spec.durability, spec.timeouts.leader_timeout_ms) = (Durability::Process, 2000);
-    let mut group = Observed::start(spec, true);
+    let mut group = CapturedCluster::start(spec, true);
     group.write_and_read();
     group.site.await_agreement();
     (1..REPLICAS).for_each(|id| pause(group.site.cluster.pid(id).unwrap()));
@@ -187,7 +187,7 @@ fn a_write_in_the_pinned_logs_survives_a_crash_and_a_new_key() {
 
 #[test]
 fn encryption_without_a_client_key_is_refused() {
-    let mut spec = patient(spec(BackendChoice::Udp));
+    let mut spec = with_long_timeouts(spec(BackendChoice::Udp));
     spec.loopback = true;
     let mut site = Site::start(spec);
     edit::apply(&site.cluster.key_file().unwrap(), Step::Add, Some(true)).unwrap();
@@ -196,7 +196,7 @@ fn encryption_without_a_client_key_is_refused() {
             site.cluster.log_tail(id).filter(|log| log.contains("set client_key_file"))
         })
     };
-    site.hang_up(1);
+    site.sighup(1);
     refusal(&site, 1);
     assert_eq!(site.statuses()[1].node.keys.as_ref().unwrap().accepts, [1]);
     site.cluster.kill(2).unwrap();

@@ -1,10 +1,9 @@
-//! Groups with keys, as processes: how keys change while clients write, what a hostile neighbour achieves, and
-//! what a group says that got its keys by half.
+//! Authentication and encryption in real clusters.
 
 mod clients;
 mod encryption;
-mod half;
-mod neighbour;
+mod forgery;
+mod key_files;
 mod rotation;
 mod site;
 mod spoofer;

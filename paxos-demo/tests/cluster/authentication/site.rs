@@ -1,4 +1,4 @@
-//! A group with keys under load, and what tests ask of it.
+//! A test harness for authenticated clusters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,19 +13,17 @@ use paxos_demo::key_file::edit::{self, Step};
 use paxos_demo::node::NodeStatus;
 use paxos_demo::workload::{self, Control, Load, Outcome, Phase};
 
-use crate::common::{self, PATIENCE};
+use crate::common::{self, TIMEOUT};
 
-/// Replicas of each group.
 pub const REPLICAS: usize = 3;
-/// Closed-loop clients of each load.
 const CLIENTS: usize = 8;
 
 pub struct Site {
     pub cluster: Cluster,
-    asker: Client,
+    status_client: Client,
 }
 
-/// A specification of a group with keys, on virtual hosts.
+/// Returns the spec of an authenticated cluster on virtual hosts.
 pub fn spec(backend: BackendChoice) -> Spec {
     let mut spec = Spec::new(REPLICAS).unwrap();
     spec.program = common::program();
@@ -37,16 +35,16 @@ pub fn spec(backend: BackendChoice) -> Spec {
 impl Site {
     pub fn start(spec: Spec) -> Self {
         let cluster = common::start(spec);
-        let asker = cluster.client().unwrap();
-        Self { cluster, asker }
+        let status_client = cluster.client().unwrap();
+        Self { cluster, status_client }
     }
 
     /// Reads the client key again.
     pub fn reconnect(&mut self) {
-        self.asker = self.cluster.client().unwrap();
+        self.status_client = self.cluster.client().unwrap();
     }
 
-    /// What all replicas say of themselves.
+    /// Waits for the status of every replica.
     pub fn statuses(&mut self) -> Vec<NodeStatus> {
         self.wait("an answer of each replica", |statuses| statuses.iter().all(Option::is_some))
             .into_iter()
@@ -54,16 +52,16 @@ impl Site {
             .collect()
     }
 
-    /// Waits until what the replicas say is enough.
+    /// Waits until the replicas' statuses satisfy the condition.
     pub fn wait(
         &mut self,
         what: &str,
-        enough: impl Fn(&[Option<NodeStatus>]) -> bool,
+        condition: impl Fn(&[Option<NodeStatus>]) -> bool,
     ) -> Vec<Option<NodeStatus>> {
         let since = Instant::now();
         loop {
-            let statuses = self.asker.statuses(Duration::from_secs(1)).unwrap();
-            if enough(&statuses) {
+            let statuses = self.status_client.statuses(Duration::from_secs(1)).unwrap();
+            if condition(&statuses) {
                 return statuses;
             }
             if let Err(error) = self.cluster.check_alive() {
@@ -71,7 +69,7 @@ impl Site {
             }
             let log = |id| self.cluster.log_tail(id).unwrap_or_default();
             assert!(
-                since.elapsed() < PATIENCE,
+                since.elapsed() < TIMEOUT,
                 "still waiting for {what}: {statuses:#?}\n{:?}",
                 (0..REPLICAS).map(log).collect::<Vec<_>>()
             );
@@ -91,33 +89,32 @@ impl Site {
         });
     }
 
-    /// Takes the key file, which all replicas share, one step further.
-    pub fn step(&self, step: Step) -> KeyIds {
-        edit::take(&self.cluster.key_file().unwrap(), step).unwrap()
+    /// Applies one rotation step to the shared key file.
+    pub fn edit_keys(&self, step: Step) -> KeyIds {
+        edit::apply_step(&self.cluster.key_file().unwrap(), step).unwrap()
     }
 
-    /// SIGHUP.
-    pub fn hang_up(&self, id: usize) {
+    pub fn sighup(&self, id: usize) {
         let pid = i32::try_from(self.cluster.pid(id).unwrap()).unwrap();
-        // SAFETY: takes numbers only; the process was started here and has not been reaped.
+        // SAFETY: `kill` takes no pointers.
         assert_eq!(unsafe { libc::kill(pid, libc::SIGHUP) }, 0);
     }
 
-    /// Has a replica read the file, and waits until it says that it did.
-    pub fn renew(&mut self, id: usize, ids: &KeyIds) {
-        self.hang_up(id);
-        self.wait("other keys", |statuses| {
+    /// Makes a replica reload the key file, and waits until it reports `ids`.
+    pub fn reload_keys(&mut self, id: usize, ids: &KeyIds) {
+        self.sighup(id);
+        self.wait("the new keys", |statuses| {
             statuses[id].as_ref().is_some_and(|status| status.node.keys.as_ref() == Some(ids))
         });
     }
 
-    /// What the kernel and user space of all replicas counted under a name.
+    /// Sums a counter over all replicas.
     pub fn count(&mut self, name: &str) -> u64 {
         self.statuses().iter().map(|status| counts(status).get(name).copied().unwrap_or(0)).sum()
     }
 }
 
-/// What the kernel and user space of a replica counted.
+/// Merges a replica's kernel and user-space counters.
 pub fn counts(status: &NodeStatus) -> BTreeMap<String, u64> {
     let mut all = status.node.verdicts.clone();
     for (name, n) in &status.node.endpoint {
@@ -126,7 +123,7 @@ pub fn counts(status: &NodeStatus) -> BTreeMap<String, u64> {
     all
 }
 
-/// Clients that write and check every answer.
+/// Background clients that check every response.
 pub struct Writers {
     control: Arc<Control>,
     thread: JoinHandle<Outcome>,
@@ -146,13 +143,13 @@ impl Writers {
         self.control.answered()
     }
 
-    /// Waits for so many answers more: what happens is to happen under load.
-    pub fn go_on(&self, more: u64) {
-        let enough = self.answered() + more;
-        common::wait_for("answers", || (self.answered() >= enough).then_some(()));
+    /// Waits for `more` further responses.
+    pub fn wait_for_responses(&self, more: u64) {
+        let target = self.answered() + more;
+        common::wait_for("answers", || (self.answered() >= target).then_some(()));
     }
 
-    /// Ends the load; every answer must have been there, and right.
+    /// Stops the load and asserts that no response was wrong or missing.
     pub fn finish(self) -> Outcome {
         self.control.enter(Phase::Drain);
         let outcome = self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));

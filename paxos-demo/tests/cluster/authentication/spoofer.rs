@@ -1,4 +1,4 @@
-//! A host on the members' network that hears all of their frames and sends in any name.
+//! Packet capture and source address spoofing on the test's virtual network.
 
 use std::io::{self, Read};
 use std::net::SocketAddr;
@@ -10,10 +10,9 @@ use electrode::model::frame::{self, Checksum};
 use electrode::wire;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
-/// In front of the IP packet.
-const ETHERNET_BYTES: usize = 14;
+const ETHERNET_HEADER_BYTES: usize = 14;
 
-/// A member's datagram, as it was on a cable.
+/// A captured datagram between two members.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Captured {
     pub from: usize,
@@ -28,17 +27,17 @@ impl Captured {
     }
 }
 
-/// Hears everything that passes the switch.
-pub struct Ear {
+/// Captures all frames that cross the virtual switch.
+pub struct Sniffer {
     socket: Socket,
     members: Vec<SocketAddr>,
 }
 
-impl Ear {
-    /// In the switch's namespace: every port, and so every frame at least once.
+impl Sniffer {
+    /// Listens on all ports of the switch, so a frame may be captured more than once.
     pub fn new(switch: &NetNs, members: &[SocketAddr]) -> Self {
-        let every = Protocol::from(i32::from((libc::ETH_P_ALL as u16).to_be()));
-        let open = || Socket::new(Domain::PACKET, Type::RAW, Some(every));
+        let all_protocols = Protocol::from(i32::from((libc::ETH_P_ALL as u16).to_be()));
+        let open = || Socket::new(Domain::PACKET, Type::RAW, Some(all_protocols));
         let socket = switch.run(open).unwrap().unwrap();
         socket.set_nonblocking(true).unwrap();
         socket.set_recv_buffer_size(4 << 20).unwrap();
@@ -47,11 +46,11 @@ impl Ear {
 
     /// A capture whose buffer holds all traffic of a test.
     pub fn lossless(switch: &NetNs) -> Self {
-        let (ear, bytes) = (Self::new(switch, &[]), 512_i32 << 20);
+        let (sniffer, bytes) = (Self::new(switch, &[]), 512_i32 << 20);
         // SAFETY: the option takes an int, which outlives the call.
         let result = unsafe {
             libc::setsockopt(
-                ear.socket.as_raw_fd(),
+                sniffer.socket.as_raw_fd(),
                 libc::SOL_SOCKET,
                 libc::SO_RCVBUFFORCE,
                 (&raw const bytes).cast(),
@@ -59,7 +58,7 @@ impl Ear {
             )
         };
         assert_eq!(result, 0);
-        ear
+        sniffer
     }
 
     /// Whether any frame since the last call contains `text`.
@@ -71,8 +70,8 @@ impl Ear {
         found
     }
 
-    /// The next datagram from member to member, if one is there.
-    pub fn hear(&mut self) -> Option<Captured> {
+    /// Returns the next datagram between two members, without blocking.
+    pub fn next_datagram(&mut self) -> Option<Captured> {
         let mut buffer = [0; 2048];
         loop {
             let n = match self.socket.read(&mut buffer) {
@@ -93,7 +92,7 @@ impl Ear {
     }
 }
 
-/// Sends datagrams in the name of any address.
+/// Sends datagrams with arbitrary source addresses.
 pub struct Spoofer {
     socket: Socket,
     pub sent: u64,
@@ -105,11 +104,11 @@ impl Spoofer {
         Self { socket: host.run(open).unwrap().unwrap(), sent: 0 }
     }
 
-    /// A full queue loses it, as on any network.
+    /// Drops the datagram if the send queue is full.
     pub fn send(&mut self, from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
         debug_assert!(bytes.len() >= HEADER_BYTES);
         let frame = frame::build([[0; 6]; 2], from, to, bytes, Checksum::Full);
-        if self.socket.send_to(&frame[ETHERNET_BYTES..], &SockAddr::from(to)).is_ok() {
+        if self.socket.send_to(&frame[ETHERNET_HEADER_BYTES..], &SockAddr::from(to)).is_ok() {
             self.sent += 1;
         }
     }

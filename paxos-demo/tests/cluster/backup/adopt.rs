@@ -8,25 +8,25 @@ use paxos_demo::config::Durability;
 use paxos_demo::store::databases::name_in;
 use paxos_demo::store::{self, KvStore};
 
-use crate::common::{KillOnDrop, PATIENCE, program, wait_for};
+use crate::common::{KillOnDrop, TIMEOUT, program, wait_for};
 
 fn start(group: &Group, id: u8, dir: &Path, without_missing: bool) -> RawNode {
-    let builder = RawNode::builder(group.clone(), id, KvStore::default).bootstrap(true).timeout(PATIENCE);
+    let builder = RawNode::builder(group.clone(), id, KvStore::default).bootstrap(true).timeout(TIMEOUT);
     let dir = dir.join(format!("{}-{id}", group.group));
     builder.data_dir(dir).without_missing(without_missing).start().unwrap()
 }
 
 /// Makes the last three members the voters, stops all, and adopts the last one into a group that lacks a member.
-fn adopt_last_member(founders: usize, members: u8) {
+fn adopt_last_member(initial_voters: usize, members: u8) {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     let mut old = Group::loopback(members).unwrap();
-    (old.durability, old.observers) = (Durability::Disk, usize::from(members) - founders);
+    (old.durability, old.observers) = (Durability::Disk, usize::from(members) - initial_voters);
     old.save(&dir.join("cluster.toml")).unwrap();
     let nodes: Vec<_> = (0..members).map(|id| start(&old, id, dir, false)).collect();
-    let mut membership = Membership::connect(&old).unwrap().timeout(PATIENCE);
-    for member in founders..nodes.len() {
-        wait_for("the replacement", || membership.replace(member - founders, member).ok());
+    let mut membership = Membership::connect(&old).unwrap().timeout(TIMEOUT);
+    for member in initial_voters..nodes.len() {
+        wait_for("the replacement", || membership.replace(member - initial_voters, member).ok());
     }
     let keys = [0, 1].map(|database| name_in(database, b"key"));
     let get = |key: &[u8]| store::Command::Get { key }.encoded().unwrap();
@@ -36,7 +36,7 @@ fn adopt_last_member(founders: usize, members: u8) {
         let set = store::Command::Set { key, value: b"value" }.encoded().unwrap();
         wait_for("the write", || node.write(set.clone()).wait().ok());
         wait_for("the survivor to apply it", || {
-            node.read_local(get(key)).wait().ok().filter(|answer| answer.ends_with(b"value"))
+            node.read_local(get(key)).wait().ok().filter(|response| response.ends_with(b"value"))
         });
     }
     drop(nodes);
@@ -55,12 +55,12 @@ fn adopt_last_member(founders: usize, members: u8) {
 
     let late = start(&new, 1, dir, false);
     wait_for("the missing member to catch up", || {
-        late.read_local(get(&keys[1])).wait().ok().filter(|answer| answer.ends_with(b"value"))
+        late.read_local(get(&keys[1])).wait().ok().filter(|response| response.ends_with(b"value"))
     });
 }
 
 #[test]
-fn the_last_voters_found_the_new_group() {
+fn new_cluster_uses_latest_voters() {
     adopt_last_member(3, 6);
 }
 

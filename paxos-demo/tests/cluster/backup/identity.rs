@@ -1,4 +1,4 @@
-//! The data of an application is never taken for the store's, nor the reverse.
+//! Directories and backups of one state machine are rejected by another.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -8,8 +8,8 @@ use paxos_demo::config::Durability;
 use paxos_demo::store::{self, KvStore};
 use serde::{Deserialize, Serialize};
 
-use super::{done, refused};
-use crate::common::{PATIENCE, program};
+use super::{expect_failure, expect_success};
+use crate::common::{TIMEOUT, program};
 
 /// Its commands begin with the opcode of SET, and it can decode the start of a SET.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -39,14 +39,14 @@ fn group_in(dir: &Path) -> Group {
 }
 
 fn start_app(group: &Group, dir: &Path) -> Result<Node<Sum>, OpenError> {
-    Node::builder(group.clone(), 0).data_dir(dir).bootstrap(true).timeout(PATIENCE).start()
+    Node::builder(group.clone(), 0).data_dir(dir).bootstrap(true).timeout(TIMEOUT).start()
 }
 
 fn start_store(group: &Group, dir: &Path) -> Result<RawNode, OpenError> {
     RawNode::builder(group.clone(), 0, KvStore::default)
         .data_dir(dir)
         .bootstrap(true)
-        .timeout(PATIENCE)
+        .timeout(TIMEOUT)
         .start()
 }
 
@@ -55,7 +55,7 @@ fn run(dir: &Path, line: &str) -> Output {
 }
 
 #[test]
-fn the_store_refuses_the_directory_of_an_application() {
+fn store_rejects_application_directory() {
     let temp = tempfile::tempdir().unwrap();
     let (group, data) = (group_in(temp.path()), temp.path().join("data"));
     assert_eq!(start_app(&group, &data).unwrap().write(7).wait(), Ok(7));
@@ -64,7 +64,7 @@ fn the_store_refuses_the_directory_of_an_application() {
             std::fs::remove_file(data.join("machine.json")).unwrap();
         }
         for command in ["backup", "adopt --into new.toml"] {
-            let error = refused(&run(temp.path(), &format!("{command} --from 0 --data-dir data out")));
+            let error = expect_failure(&run(temp.path(), &format!("{command} --from 0 --data-dir data out")));
             assert!(error.contains("a state machine other than") && error.contains("recover"), "{error}");
             assert!(!temp.path().join("out").exists() && !temp.path().join("new.toml").exists());
         }
@@ -77,7 +77,7 @@ fn the_store_refuses_the_directory_of_an_application() {
 }
 
 #[test]
-fn backups_and_directories_of_the_store_stay_apart_from_an_application() {
+fn store_and_application_data_cannot_be_mixed() {
     let temp = tempfile::tempdir().unwrap();
     let (group, data) = (group_in(temp.path()), temp.path().join("store"));
     let set = store::Command::Set { key: b"key", value: b"value" }.encoded().unwrap();
@@ -85,15 +85,15 @@ fn backups_and_directories_of_the_store_stay_apart_from_an_application() {
     assert!(start_app(&group, &data).is_err());
     std::fs::remove_file(data.join("machine.json")).unwrap();
     assert!(start_app(&group, &data).unwrap_err().to_string().contains("a state machine other than"));
-    done(&run(temp.path(), "backup --from 0 --data-dir store store.backup"));
+    expect_success(&run(temp.path(), "backup --from 0 --data-dir store store.backup"));
     assert!(!data.join("machine.json").exists(), "a backup records nothing in the directory");
 
     let app = start_app(&group, &temp.path().join("app")).unwrap();
     assert_eq!(app.write(1).wait(), Ok(1));
-    assert!(done(&run(temp.path(), "backup app.backup")).contains("the state of an application"));
-    assert!(refused(&run(temp.path(), "restore app.backup")).contains("a state machine other than"));
-    assert!(refused(&run(temp.path(), "restore store.backup")).contains("a state machine other than"));
+    assert!(expect_success(&run(temp.path(), "backup app.backup")).contains("the state of an application"));
+    assert!(expect_failure(&run(temp.path(), "restore app.backup")).contains("a state machine other than"));
+    assert!(expect_failure(&run(temp.path(), "restore store.backup")).contains("a state machine other than"));
     let before = std::fs::read(temp.path().join("store.backup")).unwrap();
-    assert!(refused(&run(temp.path(), "backup store.backup")).contains("a state machine other than"));
+    assert!(expect_failure(&run(temp.path(), "backup store.backup")).contains("a state machine other than"));
     assert_eq!(std::fs::read(temp.path().join("store.backup")).unwrap(), before);
 }

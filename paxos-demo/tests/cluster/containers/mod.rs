@@ -1,4 +1,4 @@
-//! What a pod of `deploy/kubernetes.yaml` meets.
+//! The lifecycle of the pods in `deploy/kubernetes.yaml`.
 
 mod manifest;
 mod nat;
@@ -9,7 +9,7 @@ use std::process::Command;
 use self::pods::{Pod, Site};
 use crate::common::{privileged, program, run, signal, stderr, wait_for};
 
-const REPLACES: &str = "the group has run: recovering";
+const REPLACEMENT_LOG_LINE: &str = "the group has run: recovering";
 
 /// Writes until the kernels of these pods have logged some more Prepares.
 fn assert_fast_path(pods: &[Pod<'_>]) {
@@ -24,14 +24,14 @@ fn assert_fast_path(pods: &[Pod<'_>]) {
 }
 
 #[test]
-fn pid_1_answers_signals_and_probes_while_it_waits() {
-    if !privileged("pid_1_answers_signals_and_probes_while_it_waits") {
+fn waiting_pod_handles_signals_and_probes() {
+    if !privileged("waiting_pod_handles_signals_and_probes") {
         return;
     }
     let site = Site::without_capabilities();
     site.configure(&manifest::cluster_toml().replace(":7100", ".:7100"));
     let pod = site.start(0, 0);
-    for (records, obstacle) in [
+    for (records, reason) in [
         (&[][..], "cannot resolve 'electrode-"),
         (&[(0, 4), (1, 5)], "is not an address of this host"),
         (&[(0, 0), (1, 1)], "replica 2 at electrode-2.electrode.:7100 (unresolved)"),
@@ -40,7 +40,7 @@ fn pid_1_answers_signals_and_probes_while_it_waits() {
         site.publish(records);
         let other = site.start(1, 1);
         for pod in [&pod, &other] {
-            pod.await_obstacle(obstacle);
+            pod.await_not_ready(reason);
             assert!(pod.connect(manifest::port("redis")).is_none());
             signal(pod.pid, libc::SIGHUP);
         }
@@ -51,23 +51,23 @@ fn pid_1_answers_signals_and_probes_while_it_waits() {
     // The first start is interrupted after pod 0 has bootstrapped. Pods 1 and 2 never run together, so they cannot bootstrap.
     site.publish(&[(0, 0), (1, 1), (2, 2)]);
     let other = site.start(1, 1);
-    [&pod, &other].iter().for_each(|pod| pod.await_obstacle("Waiting for replica 2"));
+    [&pod, &other].iter().for_each(|pod| pod.await_not_ready("Waiting for replica 2"));
     other.terminate();
     let other = site.start(2, 2);
     wait_for("a state file", || site.has_state(0).then_some(()));
-    other.await_obstacle("Waiting for replica 1");
+    other.await_not_ready("Waiting for replica 1");
     drop((pod, other));
     assert!(!site.has_state(1) && !site.has_state(2));
-    site.form()[2].assert_serves();
+    site.bootstrap()[2].assert_serves();
 }
 
 #[test]
-fn an_unprivileged_pod_gets_the_fast_path_and_follows_its_read_only_files() {
-    if !privileged("an_unprivileged_pod_gets_the_fast_path_and_follows_its_read_only_files") {
+fn unprivileged_pod_uses_fast_path_and_reloads() {
+    if !privileged("unprivileged_pod_uses_fast_path_and_reloads") {
         return;
     }
     let site = Site::new();
-    let pods = site.form();
+    let pods = site.bootstrap();
     assert_fast_path(&pods);
     let (pod, process) = (&pods[0], format!("/proc/{}", pods[0].pid));
     let status = std::fs::read_to_string(format!("{process}/status")).unwrap();
@@ -97,10 +97,10 @@ fn pods_return_at_new_and_reused_addresses() {
         return;
     }
     let site = Site::new();
-    drop(site.form());
+    drop(site.bootstrap());
     // Pod 2 and its name are gone. Pod 0 gets its address, and pod 1 that of pod 0, before the records change.
     let pods = [site.start(0, 2), site.start(1, 0)];
-    pods.iter().for_each(|pod| pod.await_obstacle("is not an address of this host"));
+    pods.iter().for_each(|pod| pod.await_not_ready("is not an address of this host"));
     site.publish(&[(0, 2), (1, 0)]);
     pods.iter().for_each(Pod::assert_serves);
     assert_fast_path(&pods);
@@ -115,30 +115,30 @@ fn pods_return_at_new_and_reused_addresses() {
 }
 
 #[test]
-fn a_pod_that_lost_its_disk_waits_for_the_others_and_recovers() {
-    if !privileged("a_pod_that_lost_its_disk_waits_for_the_others_and_recovers") {
+fn pod_recovers_from_lost_disk() {
+    if !privileged("pod_recovers_from_lost_disk") {
         return;
     }
     let site = Site::new();
-    drop(site.form());
+    drop(site.bootstrap());
     site.lose_disk(0);
     let empty = site.start(0, 0);
-    empty.await_obstacle("Waiting for replica 1");
+    empty.await_not_ready("Waiting for replica 1");
     assert!(!site.has_state(0));
     let [one, _two] = [1, 2].map(|id| site.start(id, id));
-    empty.await_log(REPLACES);
+    empty.await_log(REPLACEMENT_LOG_LINE);
     empty.assert_serves();
     drop(one);
     assert_eq!(empty.redis().call(&["INCR", "votes"]), ":1");
 }
 
 #[test]
-fn a_majority_without_disks_forms_no_group_while_the_survivor_is_partitioned() {
-    if !privileged("a_majority_without_disks_forms_no_group_while_the_survivor_is_partitioned") {
+fn diskless_majority_waits_for_partitioned_survivor() {
+    if !privileged("diskless_majority_waits_for_partitioned_survivor") {
         return;
     }
     let site = Site::without_capabilities();
-    let [zero, one, survivor] = site.form();
+    let [zero, one, survivor] = site.bootstrap();
     survivor.exec("client status --wait safe");
     drop((zero, one));
     site.fabric.set_host_link(2, false).unwrap();
@@ -146,13 +146,13 @@ fn a_majority_without_disks_forms_no_group_while_the_survivor_is_partitioned() {
         site.lose_disk(id);
         site.start(id, id)
     });
-    empty.iter().for_each(|pod| pod.await_obstacle("Waiting for replica 2"));
+    empty.iter().for_each(|pod| pod.await_not_ready("Waiting for replica 2"));
     assert!(!site.has_state(0) && !site.has_state(1));
 
     site.fabric.set_host_link(2, true).unwrap();
     for pod in &empty {
         pod.await_log("paxos-demo recover`");
-        assert!(pod.log().contains(REPLACES) && !pod.passes("readiness"));
+        assert!(pod.log().contains(REPLACEMENT_LOG_LINE) && !pod.passes("readiness"));
     }
     wait_for("the refusal of a backup from an empty replica", || {
         let error = survivor.try_exec("backup /var/lib/electrode/backup --from 1").unwrap_err();
@@ -164,16 +164,16 @@ fn a_majority_without_disks_forms_no_group_while_the_survivor_is_partitioned() {
 }
 
 #[test]
-fn a_group_that_lost_all_disks_starts_again_only_if_that_is_allowed() {
-    if !privileged("a_group_that_lost_all_disks_starts_again_only_if_that_is_allowed") {
+fn empty_cluster_needs_auto_bootstrap() {
+    if !privileged("empty_cluster_needs_auto_bootstrap") {
         return;
     }
     let site = Site::without_capabilities();
-    drop(site.form());
+    drop(site.bootstrap());
     site.configure(&manifest::cluster_toml().replace("auto_bootstrap = true", "auto_bootstrap = false"));
     (0..3).for_each(|id| site.lose_disk(id));
     let pods = [0, 1, 2].map(|id| site.start(id, id));
-    pods.iter().for_each(|pod| pod.await_obstacle("auto_bootstrap = false"));
+    pods.iter().for_each(|pod| pod.await_not_ready("auto_bootstrap = false"));
     assert!(!(0..3).any(|id| site.has_state(id)));
     site.configure(&manifest::cluster_toml());
     pods.iter().for_each(Pod::await_ready);
@@ -181,17 +181,17 @@ fn a_group_that_lost_all_disks_starts_again_only_if_that_is_allowed() {
 }
 
 #[test]
-fn a_pod_is_added_with_the_same_command_line() {
-    if !privileged("a_pod_is_added_with_the_same_command_line") {
+fn pod_is_added_with_same_command_line() {
+    if !privileged("pod_is_added_with_same_command_line") {
         return;
     }
     let site = Site::without_capabilities();
-    let pods = site.form();
+    let pods = site.bootstrap();
     let entry = "[[replicas]]\nindex = 3\naddress = 'electrode-3.electrode:7100'\nvotes = false\n";
     site.configure(&(manifest::cluster_toml() + entry));
     site.publish(&[(0, 0), (1, 1), (2, 2), (3, 3)]);
     let added = site.start(3, 3);
-    added.await_log(REPLACES);
+    added.await_log(REPLACEMENT_LOG_LINE);
     pods.iter().for_each(|pod| drop(pod.exec("reload")));
     added.assert_serves();
     pods[0].exec("member add 3");
@@ -210,8 +210,8 @@ fn a_pod_is_added_with_the_same_command_line() {
 }
 
 #[test]
-fn a_pod_gets_the_logged_address_of_a_member_whose_name_is_gone() {
-    if !privileged("a_pod_gets_the_logged_address_of_a_member_whose_name_is_gone") {
+fn pod_reuses_address_of_unresolvable_member() {
+    if !privileged("pod_reuses_address_of_unresolvable_member") {
         return;
     }
     let site = Site::without_capabilities();
@@ -239,7 +239,7 @@ fn a_pod_gets_the_logged_address_of_a_member_whose_name_is_gone() {
 }
 
 #[test]
-fn the_id_comes_from_the_environment_unless_the_flag_is_given() {
+fn id_flag_overrides_environment() {
     let dir = tempfile::tempdir().unwrap();
     electrode_replica::Group::loopback(1).unwrap().save(&dir.path().join("cluster.toml")).unwrap();
     for (id, flags, expected) in [

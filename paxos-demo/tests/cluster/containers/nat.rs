@@ -42,7 +42,7 @@ fn behind_nat(has_capabilities: bool) {
     );
     site.configure(&config);
 
-    let mut pods = site.form();
+    let mut pods = site.bootstrap();
     pods.iter().for_each(|pod| pod.assert_serves());
     if has_capabilities {
         let mut redis = pods[2].redis();
@@ -89,7 +89,7 @@ fn members_behind_nat_keep_the_fast_path() {
 }
 
 #[test]
-fn a_library_node_binds_its_listen_address() {
+fn library_node_binds_listen_address() {
     let [advertised, listen] = Group::loopback(2).unwrap().replicas[..] else { panic!() };
     let mut group = Group::new(1, vec![advertised]);
     group.set_listen_address(0, listen);

@@ -12,9 +12,9 @@ use electrode::fabric::{Fabric, FabricConfig, Host};
 use tempfile::TempDir;
 
 use super::manifest;
-use crate::common::{KillOnDrop, PATIENCE, Redis, children, program, run, signal, stderr, stdout, wait_for};
+use crate::common::{KillOnDrop, Redis, TIMEOUT, children, program, run, signal, stderr, stdout, wait_for};
 
-/// Takes the host name, and then the command.
+/// A minimal container runtime. Its arguments are the host name and the command.
 const RUNTIME: &str = r#"
 echo "$1" > /proc/sys/kernel/hostname
 mount --bind -o ro root root
@@ -158,7 +158,7 @@ impl Site {
     }
 
     /// Starts a new group on the first three hosts, and writes to it.
-    pub fn form(&self) -> [Pod<'_>; 3] {
+    pub fn bootstrap(&self) -> [Pod<'_>; 3] {
         self.publish(&[(0, 0), (1, 1), (2, 2)]);
         let pods = [0, 1, 2].map(|id| self.start(id, id));
         pods.iter().for_each(Pod::await_ready);
@@ -192,7 +192,7 @@ impl Pod<'_> {
     fn get(&self, (path, port): (&str, u16)) -> String {
         let (mut stream, mut response) =
             (wait_for("the metrics listener", || self.connect(port)), String::new());
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
         stream.read_to_string(&mut response).unwrap();
         response
@@ -214,7 +214,7 @@ impl Pod<'_> {
     }
 
     /// Waits until the pod is alive, but not ready for this reason.
-    pub fn await_obstacle(&self, reason: &str) {
+    pub fn await_not_ready(&self, reason: &str) {
         wait_for(reason, || self.get(manifest::probe("readiness")).contains(reason).then_some(()));
         assert!(self.passes("liveness") && !self.passes("readiness"));
     }
@@ -227,7 +227,7 @@ impl Pod<'_> {
         redis
     }
 
-    /// Reads what [`Site::form`] wrote.
+    /// Reads what [`Site::bootstrap`] wrote.
     pub fn assert_serves(&self) {
         self.await_ready();
         assert_eq!(self.redis().call(&["GET", "key"]), "value");

@@ -54,7 +54,7 @@ impl Host {
         command
     }
 
-    /// Nothing more reaches the image.
+    /// Shuts the file system down, so that no further write reaches the image.
     pub fn cut_power(&self) {
         let disk = File::open(self.disk()).unwrap();
         assert_ne!(

@@ -10,18 +10,18 @@ use std::time::{Duration, Instant};
 use paxos_demo::config::Durability::{self, Disk, Memory, Process};
 
 use self::site::{ALL, LOSS_WINDOW, Site};
-use crate::common::{PATIENCE, loopback, privileged, run, start, stderr, wait_for};
+use crate::common::{TIMEOUT, loopback, privileged, run, start, stderr, wait_for};
 use crate::storage::unpadded;
 
 const SEGMENT: &str = "wal-000000000001";
 
-/// One group per mode; none without root.
+/// Starts one group per mode, or none without root.
 fn sites(modes: &[Durability]) -> impl Iterator<Item = Site> {
     modes.iter().filter(|_| privileged("durability")).map(|mode| Site::new(*mode))
 }
 
 #[test]
-fn a_minority_may_be_killed_lose_power_or_lose_its_disk() {
+fn minority_survives_kill_power_loss_and_disk_loss() {
     for mut site in sites(&[Memory, Process, Disk]) {
         site.kill(&[0]);
         site.write(5);
@@ -37,7 +37,7 @@ fn a_minority_may_be_killed_lose_power_or_lose_its_disk() {
 }
 
 #[test]
-fn memory_stops_when_a_majority_is_killed_loses_power_or_loses_its_disks() {
+fn memory_mode_stops_after_losing_majority() {
     for (fault, mut site) in sites(&[Memory; 3]).enumerate() {
         [Site::kill, Site::power_cycle, Site::replace][fault](&mut site, &[0, 1]);
         if fault < 2 {
@@ -49,7 +49,7 @@ fn memory_stops_when_a_majority_is_killed_loses_power_or_loses_its_disks() {
 }
 
 #[test]
-fn all_processes_may_be_killed() {
+fn writes_survive_killing_all_processes() {
     for mut site in sites(&[Process, Disk]) {
         site.write(20);
         site.kill(ALL);
@@ -59,7 +59,7 @@ fn all_processes_may_be_killed() {
 }
 
 #[test]
-fn disk_recovers_unattended_from_a_power_loss_that_tears_every_log() {
+fn disk_mode_recovers_from_torn_logs() {
     for mut site in sites(&[Disk]) {
         site.write(20);
         site.power_cycle(ALL);
@@ -73,7 +73,7 @@ fn disk_recovers_unattended_from_a_power_loss_that_tears_every_log() {
 }
 
 #[test]
-fn process_keeps_what_is_older_than_the_loss_window() {
+fn process_mode_keeps_writes_older_than_loss_window() {
     for mut site in sites(&[Process]) {
         site.leave_loss_window();
         site.power_cycle(ALL);
@@ -92,7 +92,7 @@ fn process_keeps_what_is_older_than_the_loss_window() {
 fn back_up_after_power_loss(megabytes: usize) {
     for mut site in sites(&[Process]) {
         rustix::fs::syncfs(fs::File::open(site.data(1)).unwrap()).unwrap();
-        let mut client = site.client(PATIENCE);
+        let mut client = site.client(TIMEOUT);
         (0..megabytes).for_each(|_| client.put(b"filler", &vec![7; 1 << 20]).unwrap());
         // Commits the journal, and with it renames and unlinks, but no file data.
         fs::File::open(site.data(1)).unwrap().sync_all().unwrap();
@@ -113,13 +113,13 @@ fn back_up_after_power_loss(megabytes: usize) {
 }
 
 #[test]
-fn a_backup_after_a_power_loss_saves_the_keys_and_leaves_its_source_unchanged() {
+fn backup_after_power_loss_leaves_source_unchanged() {
     back_up_after_power_loss(17);
 }
 
 #[test]
 #[ignore = "full tier"]
-fn a_power_loss_right_after_a_snapshot_keeps_the_old_keys() {
+fn power_loss_after_snapshot_keeps_old_keys() {
     back_up_after_power_loss(68);
 }
 
@@ -136,7 +136,7 @@ fn truncate_one_of_two_copies(site: &mut Site) {
 }
 
 #[test]
-fn a_replica_with_a_truncated_log_waits_for_the_intact_one() {
+fn truncated_replica_waits_for_intact_log() {
     for mut site in sites(&[Process, Disk]) {
         truncate_one_of_two_copies(&mut site);
         site.start(&[0], &[]);
@@ -145,7 +145,7 @@ fn a_replica_with_a_truncated_log_waits_for_the_intact_one() {
 }
 
 #[test]
-fn the_operator_can_resume_without_a_member_whose_log_then_stays_unchanged() {
+fn recover_fences_missing_member() {
     for mut site in sites(&[Disk]) {
         truncate_one_of_two_copies(&mut site);
         assert!(site.succeed(1, &["recover", "--without-missing", "--dry-run"]).contains("would resume"));
@@ -168,7 +168,7 @@ fn the_operator_can_resume_without_a_member_whose_log_then_stays_unchanged() {
 }
 
 #[test]
-fn a_group_resumes_from_its_last_disk() {
+fn cluster_recovers_from_last_disk() {
     for (changed_voters, mut site) in [false, true].into_iter().zip(sites(&[Process, Disk])) {
         if changed_voters {
             site.succeed(0, &["member", "remove", "2"]);
@@ -184,7 +184,7 @@ fn a_group_resumes_from_its_last_disk() {
 
 #[test]
 #[ignore = "full tier"]
-fn power_cuts_at_random_moments_lose_no_more_than_promised() {
+fn random_power_cuts_keep_durable_writes() {
     for (mode, mut site) in [Process, Disk].into_iter().zip(sites(&[Process, Disk])) {
         site.leave_loss_window();
         let mut promised: Vec<String> = Vec::new();
@@ -212,7 +212,7 @@ fn power_cuts_at_random_moments_lose_no_more_than_promised() {
             if mode == Process {
                 site.recover();
             }
-            let mut client = site.client(PATIENCE);
+            let mut client = site.client(TIMEOUT);
             let lost = promised.iter().find(|key| client.get(key.as_bytes()).unwrap().is_none());
             assert_eq!(lost, None, "{mode}, round {round}, cut after {delay:?}");
             site.check();

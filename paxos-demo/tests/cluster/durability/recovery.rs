@@ -9,14 +9,15 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use super::site::{ALL, Site};
 use super::{SEGMENT, sites};
-use crate::common::{PATIENCE, loopback, pause, privileged, signal, start, stderr, wait_for};
+use crate::common::{TIMEOUT, loopback, pause, privileged, signal, start, stderr, wait_for};
 use crate::storage::unpadded;
 
-/// An encrypted group that has grown to `voters`; none without root. Its first cluster.toml remains as `first.toml`.
-fn grown(founders: usize, voters: usize) -> Option<Site> {
-    let mut site = privileged("durability").then(|| Site::with_founders(Disk, founders, true))?;
+/// Starts an encrypted group and grows it to `voters`, or returns `None` without root. The initial
+/// cluster.toml remains as `first.toml`.
+fn grown(initial_voters: usize, voters: usize) -> Option<Site> {
+    let mut site = privileged("durability").then(|| Site::with_voters(Disk, initial_voters, true))?;
     fs::copy(site.dir.path().join("cluster.toml"), site.dir.path().join("first.toml")).unwrap();
-    (founders..voters).for_each(|_| site.add_voter());
+    (initial_voters..voters).for_each(|_| site.add_voter());
     site.write(20);
     site.check();
     Some(site)
@@ -40,7 +41,7 @@ fn assert_backup_has(site: &mut Site, id: usize, keys: u32) {
 }
 
 #[test]
-fn a_grown_group_recovers_without_its_founder() {
+fn grown_cluster_recovers_without_initial_voter() {
     let Some(mut site) = grown(1, 2) else { return };
     site.kill(&[0]);
     fs::remove_dir_all(site.data(0)).unwrap();
@@ -57,9 +58,9 @@ fn a_grown_group_recovers_without_its_founder() {
 }
 
 #[test]
-fn empty_founders_wait_for_a_survivor_that_pauses_during_the_recovery() {
+fn empty_voters_wait_for_paused_survivor() {
     let Some(mut site) = grown(3, 5) else { return };
-    let mut client = site.client(PATIENCE);
+    let mut client = site.client(TIMEOUT);
     (0..electrode_testkit::by_tier(8, 30_u8)).for_each(|key| client.put(&[key], &vec![7; 1 << 20]).unwrap());
     site.check();
     site.kill(&[4]);
@@ -72,13 +73,15 @@ fn empty_founders_wait_for_a_survivor_that_pauses_during_the_recovery() {
         (0..4).for_each(|id| site.await_log(id, "the operator accepted"));
         pause(site.pid(3));
         site.cut(&[]);
-        wait_for("the founders", || (0..3).find(|id| site.has_logged(*id, "the replicas that vote lack it")));
+        wait_for("the initial voters", || {
+            (0..3).find(|id| site.has_logged(*id, "the replicas that vote lack it"))
+        });
         signal(site.pid(3), libc::SIGCONT);
     });
     site.check();
 }
 
-/// Writes keys that only the leader and one follower hold, and puts that follower's copy back.
+/// Writes keys that only the leader and one follower hold, then restores an earlier copy of that follower's directory.
 fn roll_back_a_follower(prepare: impl Fn(&mut Site, usize), stops_for_copy: bool) {
     for mut site in sites(&[Disk]) {
         prepare(&mut site, 2);
@@ -109,13 +112,13 @@ fn roll_back_a_follower(prepare: impl Fn(&mut Site, usize), stops_for_copy: bool
 }
 
 #[test]
-fn the_rollback_of_a_replacement_is_detected() {
+fn rollback_of_replacement_is_detected() {
     roll_back_a_follower(|site, id| site.replace(&[id]), true);
 }
 
 #[test]
-fn a_rollback_is_detected_after_the_clock_has_wrapped() {
-    // The directory as it was just before the wrap, so the clock is far behind its incarnation.
+fn rollback_is_detected_after_clock_wrap() {
+    // Set the incarnation to just before the wrap, so that the clock is far behind it.
     let age = |site: &mut Site, id| {
         site.kill(&[id]);
         let path = site.data(id).join("replica.json");
@@ -135,7 +138,7 @@ fn a_rollback_is_detected_after_the_clock_has_wrapped() {
 }
 
 #[test]
-fn the_copy_of_a_running_follower_is_detected_after_the_leader_has_stepped_down() {
+fn rollback_to_live_copy_is_detected_after_step_down() {
     roll_back_a_follower(|_, _| (), false);
 }
 
@@ -143,7 +146,7 @@ fn the_copy_of_a_running_follower_is_detected_after_the_leader_has_stepped_down(
 fn restore_staggered_copies(site: &mut Site) {
     for &id in ALL {
         if id == 2 {
-            let mut client = site.client(PATIENCE);
+            let mut client = site.client(TIMEOUT);
             (0..electrode_testkit::by_tier(0, 70))
                 .for_each(|_| client.put(&[0; 4], &vec![7; 1 << 20]).unwrap());
         }
@@ -157,7 +160,7 @@ fn restore_staggered_copies(site: &mut Site) {
 }
 
 #[test]
-fn restored_hosts_that_meet_start_from_the_best_log() {
+fn restored_hosts_start_from_best_log() {
     for mut site in sites(&[Disk]) {
         restore_staggered_copies(&mut site);
         site.start(&[2, 1], &[]);
@@ -170,7 +173,7 @@ fn restored_hosts_that_meet_start_from_the_best_log() {
 }
 
 #[test]
-fn a_newer_copy_that_comes_too_late_stops_with_its_log_unchanged() {
+fn late_newer_copy_stops_with_log_unchanged() {
     for mut site in sites(&[Disk]) {
         restore_staggered_copies(&mut site);
         let logs = |site: &Site| {
@@ -196,7 +199,7 @@ fn a_newer_copy_that_comes_too_late_stops_with_its_log_unchanged() {
 
 /// "Restore all hosts" in docs/durability.md.
 #[test]
-fn all_hosts_are_restored_as_the_manual_says() {
+fn documented_restore_of_all_hosts_works() {
     for mut site in sites(&[Process, Disk]) {
         restore_staggered_copies(&mut site);
         (0..2).for_each(|id| fs::rename(site.data(id), site.data(id).with_extension("old")).unwrap());
@@ -211,7 +214,7 @@ fn all_hosts_are_restored_as_the_manual_says() {
 }
 
 #[test]
-fn a_fence_holds_against_a_former_replacement_and_outlasts_later_ones() {
+fn fence_survives_replacements() {
     for mut site in sites(&[Disk]) {
         site.replace(&[2]);
         site.check();
@@ -240,7 +243,7 @@ fn a_fence_holds_against_a_former_replacement_and_outlasts_later_ones() {
 }
 
 #[test]
-fn a_founder_with_its_first_file_starts_no_second_group() {
+fn stale_config_bootstraps_no_second_cluster() {
     let Some(mut site) = grown(1, 3) else { return };
     let flags = ["--join", "--config", "first.toml"];
     let restart_empty = |site: &mut Site| {
@@ -252,7 +255,7 @@ fn a_founder_with_its_first_file_starts_no_second_group() {
     site.start(&[0], &flags);
     site.await_log(0, "cluster.toml lists only 1 of the 3 members");
 
-    // In a partition it cannot know better, but it stops at the first contact.
+    // While partitioned, the replica bootstraps again. It stops at the first contact with a peer.
     site.cut(&[(0, 1), (0, 2)]);
     restart_empty(&mut site);
     site.await_log(0, "leads view 0");
@@ -289,7 +292,7 @@ fn late_volumes_are_accepted() {
 }
 
 #[test]
-fn a_volume_that_failed_without_a_reboot_has_an_incomplete_log() {
+fn remounted_volume_has_incomplete_log() {
     for mut site in sites(&[Process]) {
         site.kill(&[2]);
         site.write(200);
@@ -305,7 +308,7 @@ fn a_volume_that_failed_without_a_reboot_has_an_incomplete_log() {
 }
 
 #[test]
-fn a_replayed_membership_request_is_ignored() {
+fn replayed_membership_request_is_ignored() {
     let Some(mut site) = grown(3, 3) else { return };
     // The site has its own network namespace, so this sees only its packets.
     let mut tap = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::UDP)).unwrap();
@@ -334,8 +337,8 @@ fn a_replayed_membership_request_is_ignored() {
             site.write(1);
         }
         assert!(
-            site.client(PATIENCE)
-                .statuses(PATIENCE)
+            site.client(TIMEOUT)
+                .statuses(TIMEOUT)
                 .unwrap()
                 .iter()
                 .flatten()

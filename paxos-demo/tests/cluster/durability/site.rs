@@ -15,7 +15,7 @@ use paxos_demo::status::RoleName;
 use tempfile::TempDir;
 
 use super::host::{Host, enter_namespaces, run};
-use crate::common::{PATIENCE, pause, program, signal, stderr, stdout, wait_for};
+use crate::common::{TIMEOUT, pause, program, signal, stderr, stdout, wait_for};
 
 pub const ALL: &[usize] = &[0, 1, 2];
 /// The default of `loss_window_ms`.
@@ -36,16 +36,16 @@ fn address(id: usize) -> SocketAddr {
 }
 
 impl Site {
-    /// A serving group with some keys.
+    /// Starts three replicas and writes some keys.
     pub fn new(durability: Durability) -> Self {
-        Self::with_founders(durability, ALL.len(), false)
+        Self::with_voters(durability, ALL.len(), false)
     }
 
-    pub fn with_founders(durability: Durability, founders: usize, encrypts: bool) -> Self {
+    pub fn with_voters(durability: Durability, voters: usize, encrypts: bool) -> Self {
         enter_namespaces();
         let dir = tempfile::tempdir().unwrap();
         let mut config =
-            ClusterConfig { durability, ..ClusterConfig::new(1, (0..founders).map(address).collect()) };
+            ClusterConfig { durability, ..ClusterConfig::new(1, (0..voters).map(address).collect()) };
         if encrypts {
             let [keys, clients] = ["keys.toml", "clients.toml"].map(|name| dir.path().join(name));
             run(Command::new(program()).args(["key", "new", "--encrypt"]).arg(&keys));
@@ -53,9 +53,9 @@ impl Site {
             (config.key_file, config.client_key_file) = (Some(keys), Some(clients));
         }
         config.save(&dir.path().join("cluster.toml")).unwrap();
-        let hosts = (0..founders).map(|id| Host::new(dir.path().join(format!("host-{id}")))).collect();
+        let hosts = (0..voters).map(|id| Host::new(dir.path().join(format!("host-{id}")))).collect();
         let mut site = Self { replicas: BTreeMap::new(), hosts, dir, config, keys: 0 };
-        site.start(&Vec::from_iter(0..founders), &["--bootstrap"]);
+        site.start(&Vec::from_iter(0..voters), &["--bootstrap"]);
         site.write(20);
         site.check();
         site
@@ -81,7 +81,7 @@ impl Site {
 
     pub fn leader(&self) -> usize {
         wait_for("a leader", || {
-            let statuses = self.client(PATIENCE).statuses(Duration::from_millis(200)).unwrap();
+            let statuses = self.client(TIMEOUT).statuses(Duration::from_millis(200)).unwrap();
             statuses.iter().position(|status| {
                 status.as_ref().is_some_and(|status| status.replica.role == RoleName::Leader)
             })
@@ -104,7 +104,7 @@ impl Site {
         let history = || fs::read(self.data(id).join("history")).unwrap();
         for _ in 0..2 {
             let before = history();
-            self.client(PATIENCE).put(&0_u32.to_le_bytes(), b"kept").unwrap();
+            self.client(TIMEOUT).put(&0_u32.to_le_bytes(), b"kept").unwrap();
             wait_for("the stored commit number", || (history() != before).then_some(()));
         }
     }
@@ -197,7 +197,7 @@ impl Site {
     }
 
     pub fn write(&mut self, keys: u32) {
-        let mut client = self.client(PATIENCE);
+        let mut client = self.client(TIMEOUT);
         (self.keys..self.keys + keys).for_each(|key| client.put(&key.to_le_bytes(), b"kept").unwrap());
         self.keys += keys;
     }
@@ -205,17 +205,17 @@ impl Site {
     /// Makes all keys older than the loss window. The leader commits the later write only after it has synced them (D12).
     pub fn leave_loss_window(&self) {
         std::thread::sleep(LOSS_WINDOW);
-        self.client(PATIENCE).put(b"later", b"may be lost").unwrap();
+        self.client(TIMEOUT).put(b"later", b"may be lost").unwrap();
     }
 
-    /// Gives up all keys from `keys` on.
+    /// Accepts the loss of all keys from `keys` on.
     pub fn expect_only(&mut self, keys: u32) {
         self.keys = keys;
     }
 
     /// Checks that every key is there, and that the running replicas reach the same state.
     pub fn check(&self) {
-        let mut client = self.client(PATIENCE);
+        let mut client = self.client(TIMEOUT);
         let missing = (0..self.keys).filter(|key| client.get(&key.to_le_bytes()).unwrap().is_none()).count();
         assert_eq!(missing, 0, "missing keys of {}", self.keys);
         wait_for("equal states", || {

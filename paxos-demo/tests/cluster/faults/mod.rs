@@ -1,9 +1,8 @@
-//! Real clusters under real faults: processes that are killed and stopped, cables that lose, copy, delay and
-//! are cut, logs that are full. Whatever happens, what clients saw must be linearizable, and every write that
-//! was answered must be there when it is over.
+//! Fault injection in real clusters: killed and paused processes, lossy and cut links, and full kernel logs.
+//! The clients' history must be linearizable, and every acknowledged write must survive.
 //!
-//! `ELECTRODE_FAULTS_SECONDS` is how long each run makes trouble, `ELECTRODE_FAULTS_SEED` what kind: the seed
-//! decides what goes wrong and when, the machine decides the rest.
+//! `ELECTRODE_FAULTS_SECONDS` sets the duration of each run. `ELECTRODE_FAULTS_SEED` determines the fault
+//! schedule, but runs are not otherwise deterministic.
 
 #![cfg(feature = "ebpf")]
 
@@ -24,56 +23,55 @@ use paxos_demo::cluster::Spec;
 use paxos_demo::config::Durability;
 use paxos_demo::linearize::{BUDGET, check_keys};
 
-use self::nemesis::{Nemesis, Trouble};
+use self::nemesis::{Fault, Nemesis};
 use self::recorder::{Recorder, read_all};
 use self::site::Site;
 use crate::common::signal;
 
-/// Requests that a run must get answered; some of them are writes of keys of their own.
-fn answered_min() -> u64 {
+/// Minimum completed requests per run, including writes of write-once keys.
+fn responses_min() -> u64 {
     by_tier(11_000, 110_000)
 }
 
-/// Operations on keys that clients share, which the history must hold.
+/// Minimum operations on shared keys in the history.
 fn operations_min() -> usize {
     by_tier(10_000, 100_000)
 }
 
-/// How long trouble is made, unless the environment says otherwise.
 fn default_seconds() -> u64 {
     by_tier(3, 12)
 }
 
-/// What can happen to five replicas.
-const EVERYTHING: &[Trouble] = &[
-    Trouble::KillLeader,
-    Trouble::KillMinority,
-    Trouble::PauseLeader,
-    Trouble::PauseFollower,
-    Trouble::MuteLeader,
-    Trouble::DeafLeader,
-    Trouble::Split,
-    Trouble::CutOne,
-    Trouble::Noise,
-    Trouble::Noise,
+/// The fault mix for five replicas.
+const ALL_FAULTS: &[Fault] = &[
+    Fault::KillLeader,
+    Fault::KillMinority,
+    Fault::PauseLeader,
+    Fault::PauseFollower,
+    Fault::MuteLeader,
+    Fault::DeafLeader,
+    Fault::Partition,
+    Fault::CutOne,
+    Fault::Noise,
+    Fault::Noise,
 ];
 
-/// One cluster at a time: two would only take each other's processor.
-fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+/// Runs one cluster at a time, because two would compete for the CPUs.
+fn exclusive() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn number(name: &str, default: u64) -> u64 {
+fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text}")))
 }
 
 fn seconds() -> Duration {
-    Duration::from_secs(number("ELECTRODE_FAULTS_SECONDS", default_seconds()))
+    Duration::from_secs(env_number("ELECTRODE_FAULTS_SECONDS", default_seconds()))
 }
 
 fn seed() -> u64 {
-    let seed = number("ELECTRODE_FAULTS_SEED", 1);
+    let seed = env_number("ELECTRODE_FAULTS_SEED", 1);
     println!("ELECTRODE_FAULTS_SEED={seed}");
     seed
 }
@@ -97,13 +95,13 @@ fn record(site: &Site, clients: usize, pause: Duration, seed: u64) -> Recorder {
     )
 }
 
-/// The end of every run: no faults, all replicas equal, every answered write there, the history in order.
-fn judge(mut site: Site, recorder: Recorder) {
+/// Heals all faults, then checks convergence, acknowledged writes and linearizability.
+fn verify(mut site: Site, recorder: Recorder) {
     site.faults.heal().unwrap();
     site.await_normal(site.replicas());
-    // In steps: a slow machine takes its time, one where nothing happens does not.
+    // Each step has its own timeout, so a slow machine passes and a stalled cluster fails early.
     for step in 1..=10 {
-        let enough = || (recorder.answered() >= answered_min() / 10 * step).then_some(());
+        let enough = || (recorder.answered() >= responses_min() / 10 * step).then_some(());
         crate::common::wait_for("answers", enough);
     }
     let mut history = recorder.finish();
@@ -118,41 +116,41 @@ fn judge(mut site: Site, recorder: Recorder) {
         history.refused,
         history.retries,
         history.keys.len(),
-        history.kept.len(),
+        history.write_once.len(),
         site.faults.counts().unwrap()
     );
-    assert!(operations >= operations_min(), "{operations} operations are too few to say anything");
+    assert!(operations >= operations_min(), "{operations} operations are too few");
     let histories = history.keys.iter().map(|(key, operations)| (*key, operations.as_slice()));
     if let Err(failure) = check_keys(histories, BUDGET) {
         panic!("{failure}");
     }
 }
 
-fn run(spec: Spec, kinds: &'static [Trouble], first: impl FnOnce(&mut Site)) {
-    let _alone = alone();
+fn run(spec: Spec, kinds: &'static [Fault], setup: impl FnOnce(&mut Site)) {
+    let _exclusive = exclusive();
     let seed = seed();
     let mut site = Site::start(spec);
     let recorder = record(&site, 24, Duration::from_millis(2), seed);
-    first(&mut site);
-    Nemesis::new(kinds, seed).rage(&mut site, seconds());
-    judge(site, recorder);
+    setup(&mut site);
+    Nemesis::new(kinds, seed).run(&mut site, seconds());
+    verify(site, recorder);
 }
 
-fn leaders_die(backend: BackendChoice) {
-    run(spec(3, backend), &[Trouble::KillLeader, Trouble::KillLeader, Trouble::KillAny], |_| {});
+fn leader_kills(backend: BackendChoice) {
+    run(spec(3, backend), &[Fault::KillLeader, Fault::KillLeader, Fault::KillAny], |_| {});
 }
 
-fn everything_happens(backend: BackendChoice) {
-    run(spec(5, backend), EVERYTHING, |_| {});
+fn mixed_faults(backend: BackendChoice) {
+    run(spec(5, backend), ALL_FAULTS, |_| {});
 }
 
-fn everybody_reads(backend: BackendChoice) {
-    run(Spec { follower_reads: true, leader_threads: 2, ..spec(5, backend) }, EVERYTHING, |_| {});
+fn follower_reads(backend: BackendChoice) {
+    run(Spec { follower_reads: true, leader_threads: 2, ..spec(5, backend) }, ALL_FAULTS, |_| {});
 }
 
-/// Three to five vote. A change may meet any fault between any two of its steps, and is given up half-way.
+/// Varies the voters between three and five. Faults and a short timeout interrupt changes at any step.
 fn voters_change(backend: BackendChoice) {
-    let (_alone, seed, stop) = (alone(), seed(), &AtomicBool::new(false));
+    let (_exclusive, seed, stop) = (exclusive(), seed(), &AtomicBool::new(false));
     let mut site = Site::start(Spec { observers: 2, durability: Durability::Process, ..spec(5, backend) });
     let recorder = record(&site, 24, Duration::from_millis(2), seed);
     let config = site.cluster.config();
@@ -161,34 +159,34 @@ fn voters_change(backend: BackendChoice) {
     let operate = move || {
         let (mut rng, mut changes, since) = (fastrand::Rng::with_seed(seed), 0, Instant::now());
         while !stop.load(Ordering::Relaxed)
-            || changes < 10 && since.elapsed() < seconds() + crate::common::PATIENCE
+            || changes < 10 && since.elapsed() < seconds() + crate::common::TIMEOUT
         {
             let (list, id) = (members.list().unwrap(), rng.usize(0..5));
-            let may_go = list.iter().filter(|member| member.votes).count() > 3;
+            let can_demote = list.iter().filter(|member| member.votes).count() > 3;
             changes += u32::from(if list[id].votes {
-                may_go && members.remove(id).is_ok()
+                can_demote && members.demote(id).is_ok()
             } else {
-                members.add(id).is_ok()
+                members.promote(id).is_ok()
             });
         }
         changes
     };
     let changes = std::thread::scope(|scope| {
         let (operator, _stop) = (scope.spawn(operate), crate::common::StopOnDrop(stop));
-        Nemesis::new(EVERYTHING, seed).rage(&mut site, seconds());
+        Nemesis::new(ALL_FAULTS, seed).run(&mut site, seconds());
         stop.store(true, Ordering::Relaxed);
         operator.join().unwrap()
     });
     println!("{changes} changes");
     assert!(changes >= 10);
-    judge(site, recorder);
+    verify(site, recorder);
 }
 
-/// Logs of a few slots and followers that do not look: the kernel's log is full all the time.
-fn logs_are_full(backend: BackendChoice) {
+/// Small kernel logs and paused followers keep the logs full.
+fn full_logs(backend: BackendChoice) {
     let mut spec = spec(3, backend);
     spec.log_slots = 64;
-    let kinds = &[Trouble::PauseFollower, Trouble::PauseFollower, Trouble::Noise, Trouble::KillAny];
+    let kinds = &[Fault::PauseFollower, Fault::PauseFollower, Fault::Noise, Fault::KillAny];
     run(spec, kinds, |site| {
         if backend == BackendChoice::Ebpf {
             starve_until_full(site);
@@ -196,39 +194,39 @@ fn logs_are_full(backend: BackendChoice) {
     });
 }
 
-/// Stops a follower, again and again, until its kernel has said that the log is full.
+/// Pauses a follower repeatedly until its kernel log has overflowed.
 fn starve_until_full(site: &mut Site) {
     let since = Instant::now();
-    let follower = (site.leader().expect("nothing happened yet") + 1) % site.replicas();
+    let follower = (site.leader().expect("no fault was injected yet") + 1) % site.replicas();
     let full = |site: &mut Site| {
         let status = site.statuses().swap_remove(follower);
         status.is_some_and(|status| status.node.verdicts.contains_key(Verdict::PassLogFull.name()))
     };
     while !full(site) {
-        assert!(since.elapsed() < crate::common::PATIENCE, "the log of replica {follower} does not fill");
-        let pid = site.cluster.pid(follower).expect("nobody was killed yet");
+        assert!(since.elapsed() < crate::common::TIMEOUT, "the log of replica {follower} does not fill");
+        let pid = site.cluster.pid(follower).expect("no replica was killed yet");
         signal(pid, libc::SIGSTOP);
         std::thread::sleep(Duration::from_millis(200));
         signal(pid, libc::SIGCONT);
     }
 }
 
-fn all_die_at_once(backend: BackendChoice) {
-    all_die(backend, Durability::Disk);
+fn kill_all_in_disk_mode(backend: BackendChoice) {
+    kill_all(backend, Durability::Disk);
 }
 
-fn all_processes_die_at_once(backend: BackendChoice) {
-    all_die(backend, Durability::Process);
+fn kill_all_in_process_mode(backend: BackendChoice) {
+    kill_all(backend, Durability::Process);
 }
 
-/// Again and again.
-fn all_die(backend: BackendChoice, durability: Durability) {
-    let _alone = alone();
+/// Repeatedly kills and restarts all replicas at once.
+fn kill_all(backend: BackendChoice, durability: Durability) {
+    let _exclusive = exclusive();
     let mut spec = spec(3, backend);
     spec.durability = durability;
     let seed = seed();
     let mut site = Site::start(spec);
-    // Many at once: they share the syncs.
+    // Many concurrent clients share each sync.
     let recorder = record(&site, 64, Duration::ZERO, seed);
     let (began, mut rng) = (Instant::now(), fastrand::Rng::with_seed(seed));
     while began.elapsed() < seconds() {
@@ -242,7 +240,7 @@ fn all_die(backend: BackendChoice, durability: Durability) {
         }
         site.await_normal(3);
     }
-    judge(site, recorder);
+    verify(site, recorder);
 }
 
 macro_rules! on_both_backends {
@@ -265,11 +263,11 @@ macro_rules! on_both_backends {
 }
 
 on_both_backends! {
-    leaders_die: leaders_die_over_udp, leaders_die_over_ebpf;
-    everything_happens: everything_happens_over_udp, everything_happens_over_ebpf;
-    everybody_reads: everybody_reads_over_udp, everybody_reads_over_ebpf;
+    leader_kills: leaders_die_over_udp, leaders_die_over_ebpf;
+    mixed_faults: everything_happens_over_udp, everything_happens_over_ebpf;
+    follower_reads: everybody_reads_over_udp, everybody_reads_over_ebpf;
     voters_change: voters_change_over_udp, voters_change_over_ebpf;
-    logs_are_full: logs_are_full_over_udp, logs_are_full_over_ebpf;
-    all_die_at_once: all_die_at_once_over_udp, all_die_at_once_over_ebpf;
-    all_processes_die_at_once: all_processes_die_at_once_over_udp, all_processes_die_at_once_over_ebpf;
+    full_logs: logs_are_full_over_udp, logs_are_full_over_ebpf;
+    kill_all_in_disk_mode: all_die_at_once_over_udp, all_die_at_once_over_ebpf;
+    kill_all_in_process_mode: all_processes_die_at_once_over_udp, all_processes_die_at_once_over_ebpf;
 }

@@ -1,4 +1,4 @@
-//! What goes wrong, by seed: one thing after the other, and some at once.
+//! Injects a seeded random sequence of faults.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -8,98 +8,98 @@ use electrode::fabric::LinkFaults;
 use super::site::Site;
 use crate::common::signal;
 
-/// Which kinds of trouble a run sees. A kind that is named twice comes twice as often.
+/// A kind of fault. Listing one twice doubles its probability.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum Fault {
     /// kill -9 of the leader, and a restart.
     KillLeader,
-    /// kill -9 of anybody, and a restart.
+    /// kill -9 of a random replica, and a restart.
     KillAny,
-    /// kill -9 of as many as may be lost, at once.
+    /// kill -9 of the largest minority at once.
     KillMinority,
     /// SIGSTOP and SIGCONT of the leader.
     PauseLeader,
-    /// SIGSTOP and SIGCONT of a follower: its kernel goes on.
+    /// SIGSTOP and SIGCONT of a follower. Its kernel programs keep running.
     PauseFollower,
-    /// Nobody hears the leader, but the leader hears everybody.
+    /// Drops all packets from the leader to its peers.
     MuteLeader,
-    /// The leader hears nobody, but is heard.
+    /// Drops all packets from the peers to the leader.
     DeafLeader,
-    /// A minority on its own side.
-    Split,
-    /// One direction of one cable.
+    /// Partitions a minority.
+    Partition,
+    /// Cuts one direction of one link.
     CutOne,
-    /// Loss, copies and delay on all cables.
+    /// Loss, duplication and delay on all links.
     Noise,
 }
 
 pub struct Nemesis {
-    kinds: &'static [Trouble],
+    kinds: &'static [Fault],
     rng: fastrand::Rng,
-    began: Instant,
-    /// What the cables do when nothing else is wrong with them.
+    started: Instant,
+    /// The faults of all links that are not cut.
     noise: LinkFaults,
 }
 
 impl Nemesis {
-    pub fn new(kinds: &'static [Trouble], seed: u64) -> Self {
+    pub fn new(kinds: &'static [Fault], seed: u64) -> Self {
         Self {
             kinds,
             rng: fastrand::Rng::with_seed(seed),
-            began: Instant::now(),
+            started: Instant::now(),
             noise: LinkFaults::default(),
         }
     }
 
-    /// Makes trouble for so long, then heals everything.
-    pub fn rage(&mut self, site: &mut Site, duration: Duration) {
-        while self.began.elapsed() < duration {
+    /// Injects faults for `duration`, then heals the network.
+    pub fn run(&mut self, site: &mut Site, duration: Duration) {
+        while self.started.elapsed() < duration {
             let kind = self.kinds[self.rng.usize(0..self.kinds.len())];
-            self.make(site, kind);
+            self.inject(site, kind);
             self.sleep(50..=400);
         }
         site.faults.heal().unwrap();
     }
 
-    fn make(&mut self, site: &mut Site, kind: Trouble) {
-        println!("{:7.3} {kind:?}", self.began.elapsed().as_secs_f64());
+    fn inject(&mut self, site: &mut Site, kind: Fault) {
+        println!("{:7.3} {kind:?}", self.started.elapsed().as_secs_f64());
         let count = site.replicas();
         let leader = site.leader().unwrap_or_else(|| self.rng.usize(0..count));
-        let anybody = self.rng.usize(0..count);
+        let random_replica = self.rng.usize(0..count);
         let follower = (leader + self.rng.usize(1..count)) % count;
         match kind {
-            Trouble::KillLeader => self.kill(site, &[leader]),
-            Trouble::KillAny => self.kill(site, &[anybody]),
-            Trouble::KillMinority => {
+            Fault::KillLeader => self.kill(site, &[leader]),
+            Fault::KillAny => self.kill(site, &[random_replica]),
+            Fault::KillMinority => {
                 let mut ids: Vec<usize> = (0..count).collect();
                 self.rng.shuffle(&mut ids);
                 self.kill(site, &ids[..(count - 1) / 2]);
             }
-            Trouble::PauseLeader => self.pause(site, leader),
-            Trouble::PauseFollower => self.pause(site, follower),
-            Trouble::MuteLeader => self.cut(site, &[leader], true, false),
-            Trouble::DeafLeader => self.cut(site, &[leader], false, true),
-            Trouble::Split => {
+            Fault::PauseLeader => self.pause(site, leader),
+            Fault::PauseFollower => self.pause(site, follower),
+            Fault::MuteLeader => self.cut(site, &[leader], true, false),
+            Fault::DeafLeader => self.cut(site, &[leader], false, true),
+            Fault::Partition => {
                 let mut ids: Vec<usize> = (0..count).collect();
                 self.rng.shuffle(&mut ids);
-                // The interesting minority is the one with a leader who does not know yet.
+                // Half of the time, isolate the leader, which then is stale without knowing it.
                 if self.rng.bool() {
                     ids.retain(|id| *id != leader);
                     ids.insert(0, leader);
                 }
-                let alone = self.rng.usize(1..=(count - 1) / 2);
-                self.cut(site, &ids[..alone], true, true);
+                let minority = self.rng.usize(1..=(count - 1) / 2);
+                self.cut(site, &ids[..minority], true, true);
             }
-            Trouble::CutOne => {
+            Fault::CutOne => {
                 site.faults.cut(leader, follower).unwrap();
                 self.sleep(100..=1200);
                 site.faults.set(leader, follower, &self.noise).unwrap();
             }
-            Trouble::Noise => self.change_noise(site),
+            Fault::Noise => self.change_noise(site),
         }
     }
 
-    /// From now on all cables do this, the clients' too, whatever else happens; in one of three cases nothing.
+    /// Picks new background faults for all links, including the clients'. One time in three, it picks none.
     fn change_noise(&mut self, site: &mut Site) {
         self.noise = LinkFaults::default();
         if self.rng.u32(0..3) > 0 {
@@ -113,8 +113,7 @@ impl Nemesis {
         self.sleep(100..=800);
     }
 
-    /// What is kept in memory alone survives the loss of a minority, so those who are down, or still looking
-    /// for what they lost, must never be more.
+    /// Waits for earlier recoveries first: in `memory` mode, only a minority may be down or recovering.
     fn kill(&mut self, site: &mut Site, ids: &[usize]) {
         site.await_normal(site.replicas());
         for id in ids {
@@ -133,13 +132,13 @@ impl Nemesis {
         signal(pid, libc::SIGCONT);
     }
 
-    fn cut(&mut self, site: &mut Site, side: &[usize], out: bool, into: bool) {
+    fn cut(&mut self, site: &mut Site, side: &[usize], outbound: bool, inbound: bool) {
         for &a in side {
             for b in (0..site.replicas()).filter(|b| !side.contains(b)) {
-                if out {
+                if outbound {
                     site.faults.cut(a, b).unwrap();
                 }
-                if into {
+                if inbound {
                     site.faults.cut(b, a).unwrap();
                 }
             }

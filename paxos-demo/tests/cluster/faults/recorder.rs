@@ -1,9 +1,8 @@
-//! Clients that write down what they ask and what they hear: many sessions over one socket, on one thread.
+//! Clients that record a history for the linearizability checker. All sessions share one socket and one thread.
 //!
-//! Each client sends one request at a time, to whichever of a dozen keys it likes. Keys go out of use after
-//! some hundred requests, and fresh ones take their place: what nobody answered clouds few other requests then
-//! ([`paxos_demo::linearize::number`]). Now and then a client writes a key of its own and never again; at the
-//! end of the run it must be there.
+//! Each client has one request in flight, on one of a dozen shared keys. Keys are retired regularly, so that
+//! a request with an unknown outcome overlaps few others ([`paxos_demo::linearize::number`]). Clients also
+//! write some write-once keys, which must exist at the end of the run.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::UdpSocket;
@@ -14,7 +13,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use electrode::abi::HEADER_BYTES;
-use electrode_replica::client::rows::Rows;
+use electrode_replica::client::read_batch::ReadBatcher;
 use electrode_replica::wire::message::{ClientReply, Packet};
 use paxos_demo::cluster::Cluster;
 use paxos_demo::linearize::number::{Answer, NumberOperation, Request};
@@ -23,27 +22,26 @@ use paxos_demo::state_machine::{Command, Outcome};
 
 /// Keys in use at a time.
 const KEYS: usize = 12;
-/// Requests after which a key goes out of use.
+/// Requests after which a key is retired.
 const KEY_REQUESTS: u32 = 600;
-/// One request in so many writes a key of its own.
-const KEEP_EVERY: u32 = 16;
+/// One in this many requests writes a write-once key.
+const WRITE_ONCE_EVERY: u32 = 16;
 
-/// A key that clients share: its number in the order in which they come into use.
+/// The sequence number of a shared key.
 pub type Key = u32;
 
-/// What was recorded.
 #[derive(Default)]
 pub struct History {
     pub keys: BTreeMap<Key, Vec<NumberOperation>>,
-    /// Keys written once, whose write was answered.
-    pub kept: BTreeMap<String, i64>,
-    /// Requests that were answered, of all kinds.
+    /// Acknowledged write-once keys and their values.
+    pub write_once: BTreeMap<String, i64>,
+    /// Completed requests of all kinds.
     pub answered: u64,
-    /// ... of which nobody knows what became of them.
+    /// Requests with an unknown outcome.
     pub unknown: u64,
-    /// ... that were refused with the promise that nothing was applied.
+    /// Requests rejected with the guarantee that they were not applied.
     pub refused: u64,
-    /// Copies sent beyond the first.
+    /// Retransmissions.
     pub retries: u64,
 }
 
@@ -51,18 +49,18 @@ pub fn key_name(key: Key) -> String {
     format!("key{key}")
 }
 
-/// What a client is at.
+/// A client's current request.
 enum Task {
     Shared { key: Key, request: Request },
-    Keep { name: String, number: i64 },
+    WriteOnce { name: String, number: i64 },
 }
 
 struct Client {
     session: Session,
     task: Option<Task>,
-    called: u64,
+    invoked_at: u64,
     group: usize,
-    /// Whom its reads ask first, if not the leader.
+    /// The member that gets this client's reads first, if not the leader.
     reads_at: Option<usize>,
 }
 
@@ -74,8 +72,8 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Starts `clients` clients that rest for `pause` between two requests. Half of them lose patience early:
-    /// they make the requests whose fate stays open. Each reads at one of the first `readers` members, if there are any.
+    /// Starts clients that wait for `pause` between requests. Half of them have a short timeout, to produce
+    /// unknown outcomes. Reads are spread over the first `readers` members, or go to the leader if that is 0.
     pub fn start(
         socket: UdpSocket,
         group: &Group,
@@ -99,12 +97,12 @@ impl Recorder {
         Self { stop, answered, thread: thread.unwrap() }
     }
 
-    /// Requests answered so far.
+    /// Returns the number of completed requests.
     pub fn answered(&self) -> u64 {
         self.answered.load(Ordering::Relaxed)
     }
 
-    /// Lets the clients end their requests and returns what they wrote down.
+    /// Waits for the outstanding requests and returns the history.
     pub fn finish(self) -> History {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -113,16 +111,16 @@ impl Recorder {
 
 struct Run {
     socket: UdpSocket,
-    rows: Rows,
+    read_batches: ReadBatcher,
     groups: [Group; 2],
     clients: Vec<Client>,
     by_id: HashMap<u64, usize>,
-    /// When to look after a client. An outdated timer merges with the current one, so they do not accumulate.
+    /// The clients' deadlines. An outdated timer merges with the current one, so they do not accumulate.
     timers: BTreeSet<(Instant, usize)>,
     pause: Duration,
     keys: [(Key, u32); KEYS],
-    fresh: Key,
-    numbers: i64,
+    next_key: Key,
+    sequence: i64,
     start: Instant,
     rng: fastrand::Rng,
     history: History,
@@ -136,7 +134,7 @@ impl Run {
         let client = |i: usize| Client {
             session: Session::new(i % members),
             task: None,
-            called: 0,
+            invoked_at: 0,
             group: i % 2,
             reads_at: None,
         };
@@ -145,13 +143,13 @@ impl Run {
             by_id: clients.iter().enumerate().map(|(i, c)| (c.session.id(), i)).collect(),
             timers: (0..clients.len()).map(|i| (now, i)).collect(),
             socket,
-            rows: Rows::default(),
+            read_batches: ReadBatcher::default(),
             groups,
             clients,
             pause,
             keys: std::array::from_fn(|i| (i as Key, 0)),
-            fresh: KEYS as Key,
-            numbers: 0,
+            next_key: KEYS as Key,
+            sequence: 0,
             start: now,
             rng: fastrand::Rng::with_seed(seed),
             history: History::default(),
@@ -175,14 +173,15 @@ impl Run {
                 self.on_time(i, now, stopping);
             }
             let members = self.groups[0].members();
-            self.rows
-                .send(&self.groups[0], now, |member, row| drop(self.socket.send_to(row, members[member])));
+            self.read_batches.send(&self.groups[0], now, |member, batch| {
+                drop(self.socket.send_to(batch, members[member]))
+            });
             let until = self.timers.first().map_or(now, |(at, _)| *at);
             self.wait(until.saturating_duration_since(now).min(Duration::from_millis(20)));
         }
     }
 
-    /// Waits for a datagram. Not by the socket's read timeout, which is counted in ticks of milliseconds.
+    /// Waits for a datagram with `ppoll`, because a socket's read timeout is rounded up to scheduler ticks.
     fn wait(&self, timeout: Duration) {
         let mut poll = libc::pollfd { fd: self.socket.as_raw_fd(), events: libc::POLLIN, revents: 0 };
         let timeout = libc::timespec { tv_sec: 0, tv_nsec: timeout.as_nanos() as _ };
@@ -190,7 +189,7 @@ impl Run {
         unsafe { libc::ppoll(&raw mut poll, 1, &raw const timeout, std::ptr::null()) };
     }
 
-    /// Time in the history: taken before the first copy is sent, and after the answer was read.
+    /// Returns a timestamp for the history. Take it before the first send, and after reading the response.
     fn time(&self) -> u64 {
         self.start.elapsed().as_nanos() as u64
     }
@@ -199,30 +198,30 @@ impl Run {
         let client = &mut self.clients[i];
         if !client.session.is_busy() {
             if !stopping {
-                self.begin(i);
+                self.start_request(i);
             }
             return;
         }
         let group = &self.groups[client.group];
         let step = client.session.on_time(group, now);
-        self.follow(i, step);
+        self.handle_step(i, step);
     }
 
-    fn begin(&mut self, i: usize) {
-        self.numbers += 1;
-        let task = if self.rng.u32(0..KEEP_EVERY) == 0 {
-            Task::Keep { name: format!("kept{}", self.numbers), number: self.numbers }
+    fn start_request(&mut self, i: usize) {
+        self.sequence += 1;
+        let task = if self.rng.u32(0..WRITE_ONCE_EVERY) == 0 {
+            Task::WriteOnce { name: format!("kept{}", self.sequence), number: self.sequence }
         } else {
             let slot = &mut self.keys[self.rng.usize(0..KEYS)];
             slot.1 += 1;
             if slot.1 > KEY_REQUESTS {
-                *slot = (self.fresh, 1);
-                self.fresh += 1;
+                *slot = (self.next_key, 1);
+                self.next_key += 1;
             }
             let request = match self.rng.u32(0..100) {
                 0..45 => Request::Get,
-                45..75 => Request::Set(self.numbers << 32),
-                // Sums that nothing else adds up to.
+                45..75 => Request::Set(self.sequence << 32),
+                // Large random increments make each sum unique in practice.
                 75..98 => Request::IncrBy(self.rng.i64(1 << 8..1 << 24)),
                 _ => Request::Del,
             };
@@ -230,10 +229,10 @@ impl Run {
         };
         let (name, request) = match &task {
             Task::Shared { key, request } => (key_name(*key), *request),
-            Task::Keep { name, number } => (name.clone(), Request::Set(*number)),
+            Task::WriteOnce { name, number } => (name.clone(), Request::Set(*number)),
         };
         let command = encode(name.as_bytes(), request);
-        self.clients[i].called = self.time();
+        self.clients[i].invoked_at = self.time();
         let client = &mut self.clients[i];
         client.task = Some(task);
         let group = self.groups[client.group].clone().reading_at(client.reads_at);
@@ -243,9 +242,9 @@ impl Run {
 
     fn send(&mut self, i: usize) {
         let session = &self.clients[i].session;
-        // Lost like any datagram; the timer sends again.
+        // A failed send counts as packet loss, and the timer retransmits.
         for packet in session.packets() {
-            if !self.rows.keep(session.target(), &packet[HEADER_BYTES..], Instant::now()) {
+            if !self.read_batches.try_buffer(session.target(), &packet[HEADER_BYTES..], Instant::now()) {
                 let _ = self.socket.send_to(packet, self.groups[0].members()[session.target()]);
             }
         }
@@ -254,7 +253,7 @@ impl Run {
 
     fn on_datagram(&mut self, datagram: &[u8]) {
         let mut replies = Vec::new();
-        self.rows.receive(&self.groups[0], datagram, Instant::now(), |packet| {
+        self.read_batches.receive(&self.groups[0], datagram, Instant::now(), |packet| {
             if let Packet::Reply(reply) = packet {
                 replies.push((ClientReply { result: &[], ..*reply }, reply.result.to_vec()));
             }
@@ -267,65 +266,64 @@ impl Run {
         let client = &mut self.clients[i];
         let step = client.session.on_reply(&self.groups[client.group], &reply, Instant::now());
         if step == Step::Done {
-            let answer = decode(reply.result);
+            let response = decode(reply.result);
             self.history.answered += 1;
-            self.settle(i, Some(answer));
+            self.complete(i, Some(response));
         } else {
-            self.follow(i, step);
+            self.handle_step(i, step);
         }
     }
 
-    fn follow(&mut self, i: usize, step: Step) {
+    fn handle_step(&mut self, i: usize, step: Step) {
         match step {
             Step::Send => {
                 self.history.retries += 1;
-                // It may go on as another session.
+                // The session may have a new ID.
                 self.by_id.insert(self.clients[i].session.id(), i);
                 self.send(i);
             }
             Step::Wait(until) => _ = self.timers.insert((until, i)),
             Step::Failed(RequestError::TryAgain { .. } | RequestError::Full) => {
-                // The promise that nothing was applied is believed here: a write that shows all the same is
-                // a number from nowhere.
+                // The request is left out of the history. If it was applied after all, the checker sees an unexplained value.
                 self.history.refused += 1;
                 self.clients[i].task = None;
-                self.rest(i);
+                self.schedule_next(i);
             }
             Step::Failed(
                 RequestError::Unknown { .. } | RequestError::SessionLost | RequestError::Superseded,
             ) => {
                 self.history.unknown += 1;
-                self.settle(i, None);
+                self.complete(i, None);
             }
             Step::Failed(RequestError::Refused) => panic!("a request was refused as malformed"),
             Step::Done => unreachable!("only a reply completes a request"),
         }
     }
 
-    fn settle(&mut self, i: usize, answer: Option<Answer>) {
+    fn complete(&mut self, i: usize, response: Option<Answer>) {
         let now = self.time();
         let client = &mut self.clients[i];
         match client.task.take().expect("a session under way has a task") {
             Task::Shared { key, request } => {
                 let operation = NumberOperation {
-                    called: client.called,
+                    called: client.invoked_at,
                     request,
-                    answered: answer.map(|answer| (now, answer)),
+                    answered: response.map(|response| (now, response)),
                 };
                 self.history.keys.entry(key).or_default().push(operation);
             }
-            Task::Keep { name, number } => {
-                if answer == Some(Answer::Done) {
-                    self.history.kept.insert(name, number);
+            Task::WriteOnce { name, number } => {
+                if response == Some(Answer::Done) {
+                    self.history.write_once.insert(name, number);
                 }
             }
         }
-        self.rest(i);
+        self.schedule_next(i);
     }
 
-    /// The session may have another id now.
-    fn rest(&mut self, i: usize) {
-        self.by_id.retain(|_, of| *of != i);
+    /// Schedules the client's next request. Its session may have a new ID.
+    fn schedule_next(&mut self, i: usize) {
+        self.by_id.retain(|_, index| *index != i);
         self.by_id.insert(self.clients[i].session.id(), i);
         self.timers.insert((Instant::now() + self.pause, i));
     }
@@ -359,21 +357,21 @@ pub fn decode(result: &[u8]) -> Answer {
     }
 }
 
-/// Reads everything once more: what was written once must be there, the rest becomes the history's end.
+/// Checks the write-once keys, and appends a final read of each shared key to the history.
 pub fn read_all(cluster: &Cluster, history: &mut History) {
     let mut client = cluster.client().unwrap();
     let mut get = |name: &str| decode(&client.request(&encode(name.as_bytes(), Request::Get)).unwrap());
-    for (name, number) in &history.kept {
-        assert_eq!(get(name), Answer::Number(*number), "{name} was answered and is gone");
+    for (name, number) in &history.write_once {
+        assert_eq!(get(name), Answer::Number(*number), "{name} was acknowledged and is lost");
     }
     let last = history.keys.values().flatten().filter_map(|o| o.answered).map(|(at, _)| at).max();
     let end = last.unwrap_or(0) + 1;
     for (key, operations) in &mut history.keys {
-        let answer = get(&key_name(*key));
+        let response = get(&key_name(*key));
         operations.push(NumberOperation {
             called: end,
             request: Request::Get,
-            answered: Some((end, answer)),
+            answered: Some((end, response)),
         });
     }
 }

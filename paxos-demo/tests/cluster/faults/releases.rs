@@ -1,4 +1,4 @@
-//! Two releases in one group: under load its members are replaced one after the other, forwards and back.
+//! Mixed-version clusters: rolling upgrades and downgrades under load.
 //!
 //! `scripts/releases` builds the other release and names its program in `ELECTRODE_OLD_PROGRAM`.
 
@@ -13,14 +13,14 @@ use paxos_demo::config::Durability;
 
 use super::recorder::Recorder;
 use super::site::Site;
-use super::{EVERYTHING, alone, judge, record, run, seed, spec};
+use super::{ALL_FAULTS, exclusive, record, run, seed, spec, verify};
 use crate::common::{self, Redis, signal};
 
-/// Requests that a group of two releases must answer before the next member is replaced.
-const ANSWERED_MIN: u64 = 3000;
-/// Warnings that a member may print in all its lives together; there is no reason for any.
+/// Requests that must complete before the next member is replaced.
+const RESPONSES_MIN: u64 = 3000;
+/// Warnings that a member may log over all its restarts. None are expected.
 const WARNINGS_MAX: usize = 5;
-/// A value that travels in parts. Some dozens of them, and a log on disk gives way to a snapshot.
+/// A value that needs many fragments. A few dozen trigger a snapshot.
 const LARGE_BYTES: usize = 1 << 20;
 
 fn old_program() -> PathBuf {
@@ -28,10 +28,10 @@ fn old_program() -> PathBuf {
     program.expect("ELECTRODE_OLD_PROGRAM names the program of another release: run scripts/releases").into()
 }
 
-/// All that can be asked of a group, by clients of both releases and at each member's port for Redis clients.
-fn ask_everybody(site: &Site, turn: usize) {
+/// Exercises the clients of both releases and every member's Redis port.
+fn exercise_clients(site: &Site, round: usize) {
     for (program, other) in [(common::program(), old_program()), (old_program(), common::program())] {
-        let value = format!("{turn} of {}", program.display());
+        let value = format!("{round} of {}", program.display());
         assert_eq!(client(site, &program, &["put", "release", &value]), "OK");
         assert_eq!(client(site, &other, &["get", "release"]), value);
         assert_eq!(client(site, &other, &["delete", "release"]), "1");
@@ -40,8 +40,8 @@ fn ask_everybody(site: &Site, turn: usize) {
         client(site, &program, &["status", "--json"]);
     }
     for id in 0..site.replicas() {
-        let mut redis = Redis::connect(site.cluster.resp_address(id).expect("asked for"));
-        let (key, large) = (format!("redis{turn}-{id}"), "x".repeat(LARGE_BYTES / 8));
+        let mut redis = Redis::connect(site.cluster.resp_address(id).expect("the spec has a Redis port"));
+        let (key, large) = (format!("redis{round}-{id}"), "x".repeat(LARGE_BYTES / 8));
         assert_eq!(redis.call(&["SET", &key, "41", "NX", "PX", "100000"]), "+OK");
         assert_eq!(redis.call(&["INCR", &key]), ":42");
         assert_eq!(redis.call(&["MSET", "large", &large, "small", &key]), "+OK");
@@ -50,7 +50,7 @@ fn ask_everybody(site: &Site, turn: usize) {
     }
 }
 
-/// What `program client` prints. It fails if it is not answered; `status`, if a single member does not answer.
+/// Runs `program client`, asserts success and returns stdout. `status` succeeds only if all members respond.
 fn client(site: &Site, program: &Path, request: &[&str]) -> String {
     let mut command = Command::new(program);
     command.arg("client").arg("--config").arg(site.cluster.config_path());
@@ -61,11 +61,11 @@ fn client(site: &Site, program: &Path, request: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
 }
 
-/// As an operator does it: SIGTERM, the other program on the same directory, and on once the next one may go.
+/// Restarts a replica with another binary as an operator would, and waits until the next one is safe to stop.
 fn replace(site: &mut Site, id: usize, program: &Path) {
-    println!("replica {id} goes on as {}", program.display());
+    println!("replica {id} restarts as {}", program.display());
     signal(site.cluster.pid(id).unwrap(), libc::SIGTERM);
-    common::wait_for("its end", || site.cluster.has_ended(id).then_some(()));
+    common::wait_for("the replica to exit", || site.cluster.has_ended(id).then_some(()));
     site.cluster.kill(id).unwrap();
     site.cluster.use_program(id, program.to_owned());
     site.cluster.restart(id).unwrap();
@@ -76,26 +76,26 @@ fn replace(site: &mut Site, id: usize, program: &Path) {
 /// Replaces all members, the leader last.
 fn replace_all(site: &mut Site, program: &Path, recorder: &Recorder) {
     let leader = site.leader().expect("all are in normal operation");
-    for turn in 1..=site.replicas() {
-        replace(site, (leader + turn) % site.replicas(), program);
-        ask_everybody(site, turn);
-        let enough = recorder.answered() + ANSWERED_MIN;
-        common::wait_for("answers", || (recorder.answered() >= enough).then_some(()));
+    for round in 1..=site.replicas() {
+        replace(site, (leader + round) % site.replicas(), program);
+        exercise_clients(site, round);
+        let target = recorder.answered() + RESPONSES_MIN;
+        common::wait_for("answers", || (recorder.answered() >= target).then_some(()));
     }
 }
 
-/// Snapshots on the members' disks.
+/// Returns the names of each member's snapshot files.
 fn snapshots(site: &Site) -> Vec<BTreeSet<OsString>> {
     let dir = site.cluster.config_path();
-    let of = |id| {
+    let snapshots_of = |id| {
         let files = std::fs::read_dir(dir.with_file_name(format!("replica-{id}"))).unwrap();
         let names = files.map(|file| file.unwrap().file_name());
         names.filter(|name| name.to_string_lossy().starts_with("snapshot-")).collect()
     };
-    (0..site.replicas()).map(of).collect()
+    (0..site.replicas()).map(snapshots_of).collect()
 }
 
-/// Writes until each member has put a snapshot in the place of its log: the other release is to read it.
+/// Writes until every member has a new snapshot, for the other release to read.
 fn write_until_snapshots(site: &Site) {
     let before = snapshots(site);
     let mut client = site.cluster.client().unwrap();
@@ -105,19 +105,19 @@ fn write_until_snapshots(site: &Site) {
     });
 }
 
-/// A warning that comes again and again hides what matters.
+/// Repeated warnings would hide important ones.
 fn assert_few_warnings(site: &Site) {
     for id in 0..site.replicas() {
         let log = site.cluster.config_path().with_file_name(format!("replica-{id}.log"));
         let log = std::fs::read_to_string(log).unwrap();
         let warnings: Vec<_> =
             log.lines().filter(|line| line.starts_with("warning: ") || line.contains(" WARN ")).collect();
-        assert!(warnings.len() <= WARNINGS_MAX, "replica {id} warns of too much: {warnings:#?}");
+        assert!(warnings.len() <= WARNINGS_MAX, "replica {id} logged too many warnings: {warnings:#?}");
     }
 }
 
 fn upgrade_and_back(durability: Durability, backend: BackendChoice) {
-    let _alone = alone();
+    let _exclusive = exclusive();
     let (seed, old, new) = (seed(), old_program(), common::program());
     let mut spec = spec(3, backend);
     spec.durability = durability;
@@ -133,10 +133,10 @@ fn upgrade_and_back(durability: Durability, backend: BackendChoice) {
     }
     assert_few_warnings(&site);
     upgrade_protocol(&mut site);
-    judge(site, recorder);
+    verify(site, recorder);
 }
 
-/// Only the operator ends the possibility of a rollback.
+/// Only `member upgrade` raises the protocol version, which rules out a downgrade.
 fn upgrade_protocol(site: &mut Site) {
     let count = |site: &Site, version| {
         client(site, &common::program(), &["status"]).matches(&format!("protocol version {version}")).count()
@@ -150,26 +150,25 @@ fn upgrade_protocol(site: &mut Site) {
     upgrade.arg("--netns").arg(site.cluster.fabric().expect("tests on virtual hosts").host(0).netns().path());
     assert!(upgrade.status().unwrap().success());
     common::wait_for("the new version", || (count(site, 3) == site.replicas()).then_some(()));
-    ask_everybody(site, 0);
+    exercise_clients(site, 0);
 }
 
-/// Everything that can happen, to a group that has keys and stays half upgraded. What both releases make of the same ops is
-/// the same in the end.
-fn everything_happens_between(durability: Durability, backend: BackendChoice) {
+/// Injects all faults into an authenticated, half-upgraded cluster. Both releases must reach the same state.
+fn mixed_faults_half_upgraded(durability: Durability, backend: BackendChoice) {
     let mut spec = spec(5, backend);
     spec.durability = durability;
     spec.authenticated = true;
     spec.program = old_program();
-    run(spec, EVERYTHING, |site| {
+    run(spec, ALL_FAULTS, |site| {
         for id in [0, 3] {
             replace(site, id, &common::program());
         }
     });
 }
 
-/// What the first release does not know waits until it is gone, and then it cannot come back and differ.
-fn watch_waits_for_everybody(durability: Durability, backend: BackendChoice) {
-    let _alone = alone();
+/// WATCH is rejected while a member runs 0.1.0. Once it has been used, that release refuses the data directory.
+fn watch_needs_full_upgrade(durability: Durability, backend: BackendChoice) {
+    let _exclusive = exclusive();
     let (old, new) = (old_program(), common::program());
     let mut spec = spec(3, backend);
     spec.durability = durability;
@@ -177,7 +176,7 @@ fn watch_waits_for_everybody(durability: Durability, backend: BackendChoice) {
     spec.program.clone_from(&old);
     let mut site = Site::start(spec);
     let watch = |site: &Site, id| {
-        let mut client = Redis::connect(site.cluster.resp_address(id).expect("asked for"));
+        let mut client = Redis::connect(site.cluster.resp_address(id).expect("the spec has a Redis port"));
         let reply = client.call(&["WATCH", "k"]);
         (reply, client)
     };
@@ -197,13 +196,13 @@ fn watch_waits_for_everybody(durability: Durability, backend: BackendChoice) {
 
     site.await_agreement();
     signal(site.cluster.pid(2).unwrap(), libc::SIGTERM);
-    common::wait_for("its end", || site.cluster.has_ended(2).then_some(()));
+    common::wait_for("the replica to exit", || site.cluster.has_ended(2).then_some(()));
     site.cluster.kill(2).unwrap();
     site.cluster.use_program(2, old);
     site.cluster.restart(2).unwrap();
-    common::wait_for("its refusal", || site.cluster.has_ended(2).then_some(()));
-    let said = site.cluster.log_tail(2).unwrap();
-    assert!(said.contains("schema 4, this program writes 3"), "{said}");
+    common::wait_for("the old release to exit", || site.cluster.has_ended(2).then_some(()));
+    let log = site.cluster.log_tail(2).unwrap();
+    assert!(log.contains("schema 4, this program writes 3"), "{log}");
     site.cluster.kill(2).unwrap();
     site.cluster.use_program(2, new);
     site.cluster.restart(2).unwrap();
@@ -226,9 +225,9 @@ with_another_release! {
     upgraded_in_memory_over_ebpf: upgrade_and_back(Memory, Ebpf);
     upgraded_on_disk_over_udp: upgrade_and_back(Disk, Udp);
     upgraded_on_disk_over_ebpf: upgrade_and_back(Disk, Ebpf);
-    watched_in_memory_over_ebpf: watch_waits_for_everybody(Memory, Ebpf);
-    watched_on_disk_over_udp: watch_waits_for_everybody(Disk, Udp);
-    half_upgraded_in_memory_over_udp: everything_happens_between(Memory, Udp);
-    half_upgraded_in_memory_over_ebpf: everything_happens_between(Memory, Ebpf);
-    half_upgraded_on_disk_over_ebpf: everything_happens_between(Disk, Ebpf);
+    watched_in_memory_over_ebpf: watch_needs_full_upgrade(Memory, Ebpf);
+    watched_on_disk_over_udp: watch_needs_full_upgrade(Disk, Udp);
+    half_upgraded_in_memory_over_udp: mixed_faults_half_upgraded(Memory, Udp);
+    half_upgraded_in_memory_over_ebpf: mixed_faults_half_upgraded(Memory, Ebpf);
+    half_upgraded_on_disk_over_ebpf: mixed_faults_half_upgraded(Disk, Ebpf);
 }

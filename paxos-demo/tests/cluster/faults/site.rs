@@ -1,4 +1,4 @@
-//! A cluster on a fabric with faults, and what tests ask of it.
+//! A cluster on virtual hosts with link fault injection.
 
 use std::time::{Duration, Instant};
 
@@ -8,13 +8,13 @@ use paxos_demo::cluster::{Cluster, Spec};
 use paxos_demo::node::NodeStatus;
 use paxos_demo::status::RoleName;
 
-use crate::common::{self, PATIENCE};
+use crate::common::{self, TIMEOUT};
 
 pub struct Site {
-    // Before the fabric: it is of no use without.
+    // Dropped before the cluster's fabric.
     pub faults: Faults,
     pub cluster: Cluster,
-    asker: Client,
+    status_client: Client,
 }
 
 impl Site {
@@ -22,28 +22,28 @@ impl Site {
         let cluster = common::start(spec);
         let faults =
             cluster.fabric().expect("tests on virtual hosts").faults().unwrap_or_else(|e| panic!("{e}"));
-        let asker = cluster.client().unwrap();
-        Self { faults, cluster, asker }
+        let status_client = cluster.client().unwrap();
+        Self { faults, cluster, status_client }
     }
 
     pub fn replicas(&self) -> usize {
         self.cluster.config().replicas.len()
     }
 
-    /// What those say of themselves that answer soon.
+    /// Returns the statuses that arrive within a short timeout.
     pub fn statuses(&mut self) -> Vec<Option<NodeStatus>> {
-        self.asker.statuses(Duration::from_millis(200)).unwrap()
+        self.status_client.statuses(Duration::from_millis(200)).unwrap()
     }
 
-    /// The leader of the highest view, as far as anybody answers.
+    /// Returns the leader of the highest view among the replicas that respond.
     pub fn leader(&mut self) -> Option<usize> {
         let statuses = self.statuses();
-        let leads = |s: &&NodeStatus| s.replica.role == RoleName::Leader;
-        let leaders = statuses.iter().flatten().filter(leads);
+        let is_leader = |s: &&NodeStatus| s.replica.role == RoleName::Leader;
+        let leaders = statuses.iter().flatten().filter(is_leader);
         leaders.max_by_key(|status| status.replica.view).map(|status| status.replica.id.index())
     }
 
-    /// Waits until so many replicas are in normal operation in one view.
+    /// Waits until `at_least` replicas are in normal operation in one view.
     pub fn await_normal(&mut self, at_least: usize) {
         self.wait(|statuses| {
             let serving = || statuses.iter().flatten().filter(|s| serves(s));
@@ -68,18 +68,18 @@ impl Site {
         });
     }
 
-    fn wait(&mut self, enough: impl Fn(&[Option<NodeStatus>]) -> bool) {
+    fn wait(&mut self, condition: impl Fn(&[Option<NodeStatus>]) -> bool) {
         let since = Instant::now();
         loop {
             let statuses = self.statuses();
-            if enough(&statuses) {
+            if condition(&statuses) {
                 return;
             }
             if let Err(error) = self.cluster.check_alive() {
                 panic!("{error}");
             }
             assert!(
-                since.elapsed() < PATIENCE,
+                since.elapsed() < TIMEOUT,
                 "the group does not come to rest:\n{}",
                 self.describe(&statuses)
             );
@@ -89,10 +89,10 @@ impl Site {
 
     fn describe(&self, statuses: &[Option<NodeStatus>]) -> String {
         let line = |(id, status): (usize, &Option<NodeStatus>)| {
-            let said = self.cluster.log_tail(id).unwrap_or_else(|| "(it is not running)".to_owned());
+            let log = self.cluster.log_tail(id).unwrap_or_else(|| "(it is not running)".to_owned());
             match status {
-                Some(status) => format!("replica {id}: {:?} {:?}\n{said}\n", status.replica, status.node),
-                None => format!("replica {id} does not answer\n{said}\n"),
+                Some(status) => format!("replica {id}: {:?} {:?}\n{log}\n", status.replica, status.node),
+                None => format!("replica {id} does not answer\n{log}\n"),
             }
         };
         statuses.iter().enumerate().map(line).collect()

@@ -1,8 +1,8 @@
-//! Prepares in jumbo frames, and networks or members that stop taking them.
+//! Jumbo frames, and the fallback when a member or switch does not support them.
 
 use super::*;
 
-/// A value that is one op in a jumbo frame, and six in plain ones.
+/// A value that takes one op with jumbo frames, and six with standard frames.
 const VALUE_BYTES: usize = 7000;
 const WRITES: u64 = 50;
 
@@ -13,7 +13,7 @@ fn jumbo_cluster(backend: BackendChoice, change: impl FnOnce(&mut Spec)) -> Clus
     start(spec)
 }
 
-/// Writes long values and reads them again. The ops that each took, and how often kernels acknowledged.
+/// Writes and reads back long values. Returns the ops per write and the number of kernel acks.
 fn write_long(cluster: &Cluster, round: u8) -> (u64, u64) {
     let (mut client, before) = (cluster.client().unwrap(), statuses(cluster));
     let value =
@@ -28,50 +28,50 @@ fn write_long(cluster: &Cluster, round: u8) -> (u64, u64) {
     });
     assert!(after.iter().all(|status| status.replica.digest == after[0].replica.digest));
     let [acks_before, acks] =
-        [&before, &after].map(|all| all.iter().map(|of| count(of, "tx_ack")).sum::<u64>());
+        [&before, &after].map(|all| all.iter().map(|member| count(member, "tx_ack")).sum::<u64>());
     ((after[0].replica.applied.0 - before[0].replica.applied.0) / WRITES, acks.saturating_sub(acks_before))
 }
 
 fn await_jumbo_frames(cluster: &Cluster, backend: BackendChoice) {
-    wait_for("one op a value, acknowledged by both kernels", || {
+    wait_for("one op per value, acknowledged by both kernels", || {
         let (ops, acks) = write_long(cluster, 1);
         (ops == 1 && (backend == BackendChoice::Udp || acks >= 2 * WRITES)).then_some(())
     });
 }
 
-fn members_take_them_or_leave_them(backend: BackendChoice) {
+fn jumbo_frames_need_all_members(backend: BackendChoice) {
     let mut cluster = jumbo_cluster(backend, |spec| {
         (spec.authenticated, spec.durability) = (true, paxos_demo::config::Durability::Disk);
     });
-    wait_for("one op a value", || (write_long(&cluster, 1).0 == 1).then_some(()));
+    wait_for("one op per value", || (write_long(&cluster, 1).0 == 1).then_some(()));
     let first = leader(&cluster);
-    hear(&cluster, first, "Prepares use jumbo frames, with up to 8848 bytes");
+    wait_for_log(&cluster, first, "Prepares use jumbo frames, with up to 8848 bytes");
 
-    // One goes back to plain frames. It misses long batches meanwhile, and gets them as they are.
+    // One member restarts with standard frames. It must still fetch the jumbo batches that it missed.
     let (plain, path) = ((first + 1) % MEMBERS, cluster.config_path());
     let text = std::fs::read_to_string(&path).unwrap();
     cluster.kill(plain).unwrap();
     cluster.client().unwrap().put(b"missed", &[7; VALUE_BYTES]).unwrap();
     std::fs::write(&path, text.replace("mtu = 9000\n", "")).unwrap();
     cluster.restart(plain).unwrap();
-    cluster.await_ready(PATIENCE, &Stop::default()).unwrap();
+    cluster.await_ready(TIMEOUT, &Stop::default()).unwrap();
     assert!(write_long(&cluster, 2).0 >= 6);
-    hear(&cluster, first, "Prepares use standard frames until every member");
+    wait_for_log(&cluster, first, "Prepares use standard frames until every member");
 
     std::fs::write(&path, text).unwrap();
     for id in [plain, first] {
-        under_load(cluster.client().unwrap(), || come_back(&mut cluster, id));
+        under_load(cluster.client().unwrap(), || restart(&mut cluster, id));
     }
-    wait_for("one op a value", || (write_long(&cluster, 3).0 == 1).then_some(()));
+    wait_for("one op per value", || (write_long(&cluster, 3).0 == 1).then_some(()));
     assert_eq!(cluster.client().unwrap().get(b"missed").unwrap(), Some(vec![7; VALUE_BYTES]));
 }
 
-over_both!(members_take_them_or_leave_them: jumbo_frames_come_and_go_member_by_member_over_udp, jumbo_frames_come_and_go_member_by_member_over_ebpf);
+over_both!(jumbo_frames_need_all_members: jumbo_frames_come_and_go_member_by_member_over_udp, jumbo_frames_come_and_go_member_by_member_over_ebpf);
 
-fn a_switch_swallows_them(backend: BackendChoice) {
+fn switch_without_jumbo_frames_is_detected(backend: BackendChoice) {
     let cluster = jumbo_cluster(backend, |_| {});
     await_jumbo_frames(&cluster, backend);
-    let holds = |mtu: &str| {
+    let set_switch_mtu = |mtu: &str| {
         let fabric = cluster.fabric().unwrap();
         for host in 0..MEMBERS {
             let mut ip = fabric.switch().command("ip");
@@ -80,18 +80,18 @@ fn a_switch_swallows_them(backend: BackendChoice) {
             );
         }
     };
-    holds("1500");
+    set_switch_mtu("1500");
     assert!(write_long(&cluster, 2).0 >= 6);
     let logs = || (0..MEMBERS).map(|id| cluster.config_path().with_file_name(format!("replica-{id}.log")));
     let advice = "Check that every switch supports jumbo frames";
     assert!(logs().any(|log| std::fs::read_to_string(log).unwrap().contains(advice)));
-    holds("9000");
+    set_switch_mtu("9000");
     await_jumbo_frames(&cluster, backend);
 }
 
-over_both!(a_switch_swallows_them: a_switch_without_jumbo_frames_is_found_out_over_udp, a_switch_without_jumbo_frames_is_found_out_over_ebpf);
+over_both!(switch_without_jumbo_frames_is_detected: a_switch_without_jumbo_frames_is_found_out_over_udp, a_switch_without_jumbo_frames_is_found_out_over_ebpf);
 
-/// At XDP such a frame lies in several pages.
+/// At XDP, a jumbo frame spans several pages.
 #[cfg(feature = "ebpf")]
 #[test]
 fn every_hook_acknowledges_jumbo_frames() {

@@ -1,4 +1,4 @@
-//! A group on networks as people have them: the fast path fits itself to them.
+//! Clusters whose network is reconfigured while they serve.
 
 /// The two tests of a scenario: over kernel UDP, and on the fast path.
 macro_rules! over_both {
@@ -28,9 +28,10 @@ mod rules;
 use std::process::Command;
 
 use crate::common::network::{
-    count, hear, ip, is_each, leader, nft, of_any_interface, statuses, under_load, work,
+    count, covers_most_writes, interface_detecting_program, ip, leader, nft, statuses, under_load,
+    wait_for_log, write_and_verify,
 };
-use crate::common::{PATIENCE, Redis, free_ports, privileged, program, signal, start, wait_for};
+use crate::common::{Redis, TIMEOUT, free_ports, privileged, program, signal, start, wait_for};
 use paxos_demo::cli::BackendChoice;
 use paxos_demo::cluster::{Cluster, Spec};
 use paxos_demo::stop::Stop;
@@ -43,71 +44,71 @@ fn cluster(backend: BackendChoice) -> Cluster {
     start(spec)
 }
 
-fn come_back(cluster: &mut Cluster, id: usize) {
+fn restart(cluster: &mut Cluster, id: usize) {
     cluster.kill(id).unwrap();
     cluster.restart(id).unwrap();
-    cluster.await_ready(PATIENCE, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
+    cluster.await_ready(TIMEOUT, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
 }
 
-fn a_member_that_cannot_be_reached(backend: BackendChoice) {
+fn unreachable_member_is_reported(backend: BackendChoice) {
     let cluster = cluster(backend);
     let leader = leader(&cluster);
     let cut = (leader + 1) % MEMBERS;
     under_load(cluster.client().unwrap(), || {
         ip(&cluster, cut, "link set eth0 down");
-        hear(&cluster, leader, &format!("replica {cut} does not respond"));
-        hear(&cluster, leader, &cluster.config().replicas[cut].to_string());
+        wait_for_log(&cluster, leader, &format!("replica {cut} does not respond"));
+        wait_for_log(&cluster, leader, &cluster.config().replicas[cut].to_string());
         ip(&cluster, cut, "link set eth0 up");
-        hear(&cluster, leader, &format!("replica {cut} is reachable again"));
+        wait_for_log(&cluster, leader, &format!("replica {cut} is reachable again"));
     });
-    let acks = work(&cluster, &mut cluster.client().unwrap(), 1);
-    assert!(backend == BackendChoice::Udp || is_each(acks), "{acks} acks");
+    let acks = write_and_verify(&cluster, &mut cluster.client().unwrap(), 1);
+    assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
 }
 
-over_both!(a_member_that_cannot_be_reached: a_member_that_cannot_be_reached_is_named_over_udp, a_member_that_cannot_be_reached_is_named_over_ebpf);
+over_both!(unreachable_member_is_reported: a_member_that_cannot_be_reached_is_named_over_udp, a_member_that_cannot_be_reached_is_named_over_ebpf);
 
-/// A filter closes the port of a member: what its kernel acknowledges passes, all else does not. Its leader names it, and it names
-/// the others when it starts.
-fn a_closed_port_is_named(backend: BackendChoice) {
+/// An input rule drops a member's traffic, except for the Prepares that its kernel program handles first. The
+/// leader reports the member, and the member reports its peers after a restart.
+fn blocked_port_is_reported(backend: BackendChoice) {
     let mut cluster = cluster(backend);
     let mut client = cluster.client().unwrap();
-    work(&cluster, &mut client, 1);
+    write_and_verify(&cluster, &mut client, 1);
     let leader = leader(&cluster);
     let closed = (leader + 1) % MEMBERS;
     let own = cluster.config().replicas[closed];
-    let shut = format!(
+    let drop_rule = format!(
         "add table inet t; add chain inet t in {{ type filter hook input priority 0; }}; \
          add rule inet t in udp dport {} drop",
         own.port()
     );
     under_load(cluster.client().unwrap(), || {
-        nft(&cluster, closed, &shut);
-        hear(&cluster, leader, &format!("replica {closed} does not respond"));
+        nft(&cluster, closed, &drop_rule);
+        wait_for_log(&cluster, leader, &format!("replica {closed} does not respond"));
         cluster.kill(closed).unwrap();
         cluster.restart(closed).unwrap();
-        hear(
+        wait_for_log(
             &cluster,
             closed,
             "does not respond: check that it is running, that firewalls allow UDP in both directions",
         );
-        hear(
+        wait_for_log(
             &cluster,
             closed,
             &format!("Local address {own}, remote address {}", cluster.config().replicas[leader]),
         );
         nft(&cluster, closed, "delete table inet t");
-        cluster.await_ready(PATIENCE, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
+        cluster.await_ready(TIMEOUT, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
     });
-    let acks = work(&cluster, &mut client, 2);
-    assert!(backend == BackendChoice::Udp || is_each(acks), "{acks} acks");
+    let acks = write_and_verify(&cluster, &mut client, 2);
+    assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
 }
 
-over_both!(a_closed_port_is_named: a_closed_port_is_named_over_udp, a_closed_port_is_named_over_ebpf);
+over_both!(blocked_port_is_reported: a_closed_port_is_named_over_udp, a_closed_port_is_named_over_ebpf);
 
 #[cfg(feature = "ebpf")]
 #[test]
-fn a_fast_path_that_somebody_takes_away_is_missed() {
-    if !privileged("a_fast_path_that_somebody_takes_away_is_missed") {
+fn bypassed_fast_path_is_reported() {
+    if !privileged("bypassed_fast_path_is_reported") {
         return;
     }
     let mut spec = Spec::new(MEMBERS).unwrap();
@@ -115,49 +116,49 @@ fn a_fast_path_that_somebody_takes_away_is_missed() {
     spec.tc = paxos_demo::cli::TcChoice::Clsact;
     let cluster = start(spec);
     let mut client = cluster.client().unwrap();
-    let followers =
+    let is_follower =
         |status: &paxos_demo::node::NodeStatus| status.replica.role == paxos_demo::status::RoleName::Follower;
-    let robbed = statuses(&cluster).iter().position(followers).unwrap();
+    let follower = statuses(&cluster).iter().position(is_follower).unwrap();
     let tc = |arguments: &[&str]| {
-        let mut tc = cluster.fabric().unwrap().host(robbed).netns().command("tc");
+        let mut tc = cluster.fabric().unwrap().host(follower).netns().command("tc");
         assert!(tc.args(arguments).status().unwrap().success(), "{arguments:?}");
     };
-    let mut until = |is_bypassed: bool| {
+    let mut await_bypassed = |is_bypassed: bool| {
         wait_for("the replica to notice", || {
             client.put(b"key", b"value").unwrap();
-            let reason = statuses(&cluster)[robbed].node.bypassed.clone();
+            let reason = statuses(&cluster)[follower].node.bypassed.clone();
             (reason.is_some() == is_bypassed).then_some(reason.unwrap_or_default())
         })
     };
     let load = cluster.client().unwrap();
-    // A filter that gives everything to the stack: `return TC_ACT_OK`.
+    // This filter passes every packet to the stack: `return TC_ACT_OK`.
     under_load(load, || {
         tc(&["filter", "add", "dev", "eth0", "ingress", "pref", "1", "bpf", "da", "bytecode", "1,6 0 0 0"]);
-        let reason = until(true);
+        let reason = await_bypassed(true);
         assert!(reason.contains("an earlier program ends the TC chain"), "{reason}");
         tc(&["filter", "del", "dev", "eth0", "ingress", "pref", "1"]);
-        until(false);
-        hear(&cluster, robbed, "the kernel fast path is in use again");
+        await_bypassed(false);
+        wait_for_log(&cluster, follower, "the kernel fast path is in use again");
 
         tc(&["qdisc", "del", "dev", "eth0", "clsact"]);
-        let reason = until(true);
+        let reason = await_bypassed(true);
         assert!(reason.contains("detached the eBPF programs from eth0"), "{reason}");
-        hear(&cluster, robbed, "the kernel fast path is not in use");
+        wait_for_log(&cluster, follower, "the kernel fast path is not in use");
 
-        // What a leader misses first is that nobody copies its broadcasts.
+        // A leader first notices that its broadcasts are no longer cloned.
         let leader = leader(&cluster);
         let mut tc = cluster.fabric().unwrap().host(leader).netns().command("tc");
         assert!(tc.args(["qdisc", "del", "dev", "eth0", "clsact"]).status().unwrap().success());
-        hear(&cluster, leader, "detached the eBPF programs from eth0");
+        wait_for_log(&cluster, leader, "detached the eBPF programs from eth0");
     });
-    work(&cluster, &mut client, 1);
+    write_and_verify(&cluster, &mut client, 1);
 }
 
-/// As a network manager does that sets everything up anew: the programs go with the interface, and come back on the new one.
-fn an_interface_can_be_made_again(backend: BackendChoice) {
+/// A network manager may delete and recreate an interface. The programs must be attached to the new one.
+fn recreated_interface_is_reattached(backend: BackendChoice) {
     let cluster = cluster(backend);
     let mut client = cluster.client().unwrap();
-    work(&cluster, &mut client, 1);
+    write_and_verify(&cluster, &mut client, 1);
     let leader = leader(&cluster);
     let fabric = cluster.fabric().unwrap();
     for (round, host) in [(leader + 1) % MEMBERS, leader].into_iter().enumerate() {
@@ -174,45 +175,47 @@ fn an_interface_can_be_made_again(backend: BackendChoice) {
             assert!(fabric.switch().command("ip").args(plug.split(' ')).status().unwrap().success());
         });
         if backend == BackendChoice::Udp {
-            work(&cluster, &mut client, 2 + round as u8);
+            write_and_verify(&cluster, &mut client, 2 + round as u8);
             continue;
         }
-        hear(&cluster, host, "eth0 was removed or re-created");
+        wait_for_log(&cluster, host, "eth0 was removed or re-created");
         wait_for("the fast path to be back", || {
-            let acks = work(&cluster, &mut client, 2 + round as u8);
-            is_each(acks).then_some(())
+            let acks = write_and_verify(&cluster, &mut client, 2 + round as u8);
+            covers_most_writes(acks).then_some(())
         });
-        wait_for("the replica to say so", || statuses(&cluster)[host].node.bypassed.is_none().then_some(()));
+        wait_for("the status to report it", || {
+            statuses(&cluster)[host].node.bypassed.is_none().then_some(())
+        });
     }
 }
 
-over_both!(an_interface_can_be_made_again: an_interface_can_be_made_again_over_udp, an_interface_that_is_made_again_gets_its_programs_back);
+over_both!(recreated_interface_is_reattached: an_interface_can_be_made_again_over_udp, an_interface_that_is_made_again_gets_its_programs_back);
 
-/// More changes of neighbours at once than a replica can hear of. What counts is among those that get lost.
-fn a_storm_of_changes_leaves_the_right_neighbours(backend: BackendChoice) {
+/// Neighbour updates overflow the replica's netlink socket, and the relevant update is among the lost ones.
+fn neighbours_resync_after_netlink_overflow(backend: BackendChoice) {
     let cluster = cluster(backend);
     let mut client = cluster.client().unwrap();
-    work(&cluster, &mut client, 1);
+    write_and_verify(&cluster, &mut client, 1);
     let leader = leader(&cluster);
     let fabric = cluster.fabric().unwrap();
     let (netns, follower) = (fabric.host(leader).netns(), fabric.host((leader + 1) % MEMBERS));
     let neighbour =
         |addr: &str, mac: &str| format!("neigh replace {addr} lladdr {mac} dev eth0 nud permanent\n");
     let addr = follower.addr().to_string();
-    let right = follower.mac().map(|byte| format!("{byte:02x}")).join(":");
+    let correct_mac = follower.mac().map(|byte| format!("{byte:02x}")).join(":");
     let others = (0..4000).map(|n| {
         neighbour(&format!("10.76.0.{}", 100 + n % 100), &format!("02:00:00:00:00:{:02x}", n % 256))
     });
     let batch = tempfile::NamedTempFile::new().unwrap();
     let lines: String = [neighbour(&addr, "02:00:00:00:00:01")].into_iter().chain(others).collect();
-    std::fs::write(batch.path(), lines + &neighbour(&addr, &right)).unwrap();
+    std::fs::write(batch.path(), lines + &neighbour(&addr, &correct_mac)).unwrap();
 
     let replica = cluster.pid(leader).unwrap();
     under_load(cluster.client().unwrap(), || {
         signal(replica, libc::SIGSTOP);
-        let storm = netns.command("ip").arg("-batch").arg(batch.path()).status();
+        let status = netns.command("ip").arg("-batch").arg(batch.path()).status();
         signal(replica, libc::SIGCONT);
-        assert!(storm.unwrap().success());
+        assert!(status.unwrap().success());
     });
     if backend == BackendChoice::Ebpf {
         // sk, Eth, Pid, Groups, Rmem, Wmem, Dump, Locks, Drops, Inode.
@@ -221,21 +224,21 @@ fn a_storm_of_changes_leaves_the_right_neighbours(backend: BackendChoice) {
         let drops = |line: &str| line.split_whitespace().nth(8).is_some_and(|drops| drops.parse() != Ok(0));
         assert!(sockets.lines().skip(1).any(drops), "nothing got lost: {sockets}");
     }
-    let acks = work(&cluster, &mut client, 2);
-    assert!(backend == BackendChoice::Udp || is_each(acks), "{acks} acks");
+    let acks = write_and_verify(&cluster, &mut client, 2);
+    assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
 }
 
-over_both!(a_storm_of_changes_leaves_the_right_neighbours: a_storm_of_changes_harms_no_group_over_udp, a_storm_of_changes_leaves_the_fast_path_its_neighbours);
+over_both!(neighbours_resync_after_netlink_overflow: a_storm_of_changes_harms_no_group_over_udp, a_storm_of_changes_leaves_the_fast_path_its_neighbours);
 
-/// While the group serves its hosts are set up anew: the leader's address goes to a bridge that `eth0` becomes a port of, that of the
-/// next one to `lo`, as hosts have it that announce theirs by BGP, and the last one's to a macvlan.
-fn a_group_goes_to_other_devices(backend: BackendChoice) {
+/// The leader's address moves to a bridge over `eth0`, the next member's to `lo` (as with BGP), and the last
+/// member's to a macvlan.
+fn addresses_move_to_other_devices(backend: BackendChoice) {
     let temp = tempfile::tempdir().unwrap();
     let mut spec = Spec::new(MEMBERS).unwrap();
-    (spec.program, spec.backend) = (of_any_interface(temp.path()), backend);
+    (spec.program, spec.backend) = (interface_detecting_program(temp.path()), backend);
     let mut cluster = start(spec);
     let mut client = cluster.client().unwrap();
-    work(&cluster, &mut client, 1);
+    write_and_verify(&cluster, &mut client, 1);
     let leader = leader(&cluster);
     let copies = |cluster: &Cluster| count(&statuses(cluster)[leader], "clone_sent");
     let devices: [(&[&str], &str, &str); MEMBERS] = [
@@ -243,17 +246,17 @@ fn a_group_goes_to_other_devices(backend: BackendChoice) {
         (&[], "lo", "eth0"),
         (&["link add upper link eth0 type macvlan mode bridge"], "upper", "upper"),
     ];
-    for (turn, (made, holds, leads)) in devices.into_iter().enumerate() {
-        let host = (leader + turn) % MEMBERS;
+    for (round, (ip_commands, address_device, route_device)) in devices.into_iter().enumerate() {
+        let host = (leader + round) % MEMBERS;
         let addr = cluster.config().replicas[host].ip();
         under_load(cluster.client().unwrap(), || {
-            made.iter().for_each(|line| ip(&cluster, host, line));
-            ip(&cluster, host, &format!("link set {holds} up"));
-            ip(&cluster, host, &format!("address add {addr}/32 dev {holds}"));
+            ip_commands.iter().for_each(|line| ip(&cluster, host, line));
+            ip(&cluster, host, &format!("link set {address_device} up"));
+            ip(&cluster, host, &format!("address add {addr}/32 dev {address_device}"));
             ip(&cluster, host, &format!("address del {addr}/24 dev eth0"));
-            ip(&cluster, host, &format!("route replace 10.76.0.0/24 dev {leads} src {addr}"));
-            if holds == "upper" {
-                // Otherwise the parent of a macvlan answers for it.
+            ip(&cluster, host, &format!("route replace 10.76.0.0/24 dev {route_device} src {addr}"));
+            if address_device == "upper" {
+                // Otherwise the macvlan's parent answers its ARP requests.
                 let netns = cluster.fabric().unwrap().host(host).netns();
                 let strict = || std::fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1");
                 netns.run(strict).unwrap().unwrap();
@@ -265,35 +268,35 @@ fn a_group_goes_to_other_devices(backend: BackendChoice) {
         if backend == BackendChoice::Ebpf {
             wait_for("the fast path to be back", || {
                 let before = copies(&cluster);
-                let acks = work(&cluster, &mut client, 2 + turn as u8);
-                (is_each(acks) && is_each(copies(&cluster) - before)).then_some(())
+                let acks = write_and_verify(&cluster, &mut client, 2 + round as u8);
+                (covers_most_writes(acks) && covers_most_writes(copies(&cluster) - before)).then_some(())
             });
         }
-        work(&cluster, &mut client, 12 + turn as u8);
+        write_and_verify(&cluster, &mut client, 12 + round as u8);
     }
-    // Whoever starts there finds the way, too.
+    // Restarted replicas detect the new interfaces too.
     for id in 0..MEMBERS {
         let mut check = Command::new("nsenter");
         check.arg(format!("--net={}", cluster.fabric().unwrap().host(id).netns().path().display()));
         let check = check.arg(program()).arg("check").arg(cluster.config_path()).output().unwrap();
-        let by = if id == (leader + 1) % MEMBERS { "eth0" } else { "upper" };
-        let said = String::from_utf8_lossy(&check.stdout);
-        assert!(said.contains(&format!("local, on {by} (MTU")), "{said}");
-        under_load(cluster.client().unwrap(), || come_back(&mut cluster, id));
+        let device = if id == (leader + 1) % MEMBERS { "eth0" } else { "upper" };
+        let report = String::from_utf8_lossy(&check.stdout);
+        assert!(report.contains(&format!("local, on {device} (MTU")), "{report}");
+        under_load(cluster.client().unwrap(), || restart(&mut cluster, id));
     }
-    let acks = work(&cluster, &mut client, 30);
-    assert!(backend == BackendChoice::Udp || is_each(acks), "{acks} acks");
+    let acks = write_and_verify(&cluster, &mut client, 30);
+    assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
 }
 
-over_both!(a_group_goes_to_other_devices: a_group_over_udp_goes_to_other_devices, the_fast_path_goes_to_other_devices);
+over_both!(addresses_move_to_other_devices: a_group_over_udp_goes_to_other_devices, the_fast_path_goes_to_other_devices);
 
-/// Whose routes go by who sends: what a host sends in its own name has another way than all else, which here has none.
-fn routes_that_go_by_the_sender_are_followed(backend: BackendChoice) {
+/// With policy routing, only packets with the host's own source address have a route.
+fn source_based_routes_are_followed(backend: BackendChoice) {
     let mut spec = Spec::new(MEMBERS).unwrap();
     (spec.program, spec.backend, spec.resp_port) = (program(), backend, Some(free_ports(MEMBERS as u16)));
     let cluster = start(spec);
     let mut client = cluster.client().unwrap();
-    work(&cluster, &mut client, 1);
+    write_and_verify(&cluster, &mut client, 1);
     for host in 0..MEMBERS {
         let own = cluster.config().replicas[host].ip();
         under_load(cluster.client().unwrap(), || {
@@ -302,12 +305,12 @@ fn routes_that_go_by_the_sender_are_followed(backend: BackendChoice) {
             ip(&cluster, host, "route del 10.76.0.0/24 dev eth0");
             ip(&cluster, host, "route add unreachable 10.76.0.0/24");
         });
-        let mut redis = Redis::connect(cluster.resp_address(host).expect("asked for"));
+        let mut redis = Redis::connect(cluster.resp_address(host).expect("the spec has a Redis port"));
         assert_eq!(redis.call(&["SET", "key", &host.to_string()]), "+OK", "clients at host {host}");
     }
-    work(&cluster, &mut client, 2);
-    let acks = work(&cluster, &mut client, 3);
-    assert!(backend == BackendChoice::Udp || is_each(acks), "{acks} acks");
+    write_and_verify(&cluster, &mut client, 2);
+    let acks = write_and_verify(&cluster, &mut client, 3);
+    assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
 }
 
-over_both!(routes_that_go_by_the_sender_are_followed: routes_that_go_by_the_sender_are_followed_over_udp, routes_that_go_by_the_sender_are_followed_by_the_fast_path);
+over_both!(source_based_routes_are_followed: routes_that_go_by_the_sender_are_followed_over_udp, routes_that_go_by_the_sender_are_followed_by_the_fast_path);

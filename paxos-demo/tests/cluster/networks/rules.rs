@@ -1,16 +1,16 @@
-//! Members that a host must not send to, or not in clear.
+//! The broadcast program must not bypass IPsec policies or output firewall rules.
 
 use super::*;
 
-/// With a policy of IPsec for a member, no Prepare goes there but through the stack, which here has no key and sends nothing.
-fn what_is_to_be_encrypted_does_not_leave_in_clear(backend: BackendChoice) {
+/// Prepares to a member with an IPsec policy must pass the stack, which has no key here and drops them.
+fn ipsec_policy_is_not_bypassed(backend: BackendChoice) {
     let cluster = cluster(backend);
     let mut client = cluster.client().unwrap();
-    work(&cluster, &mut client, 1);
+    write_and_verify(&cluster, &mut client, 1);
     let leader = leader(&cluster);
-    let far = (leader + 1) % MEMBERS;
-    let [from, to] = [leader, far].map(|id| cluster.config().replicas[id].ip());
-    let acked = || count(&statuses(&cluster)[far], "tx_ack");
+    let protected = (leader + 1) % MEMBERS;
+    let [from, to] = [leader, protected].map(|id| cluster.config().replicas[id].ip());
+    let acked = || count(&statuses(&cluster)[protected], "tx_ack");
     let policy = format!("xfrm policy add src {from} dst {to} dir out");
     let before = under_load(cluster.client().unwrap(), || {
         ip(&cluster, leader, &format!("{policy} tmpl src {from} dst {to} proto esp mode transport"));
@@ -22,25 +22,25 @@ fn what_is_to_be_encrypted_does_not_leave_in_clear(backend: BackendChoice) {
         });
         acked()
     });
-    assert_eq!(acked(), before, "it heard of something in clear");
+    assert_eq!(acked(), before, "a Prepare was sent unencrypted");
     under_load(cluster.client().unwrap(), || {
         ip(&cluster, leader, &format!("xfrm policy delete src {from} dst {to} dir out"));
     });
-    let acks = work(&cluster, &mut client, 2);
-    assert!(backend == BackendChoice::Udp || is_each(acks), "{acks} acks");
+    let acks = write_and_verify(&cluster, &mut client, 2);
+    assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
 }
 
-over_both!(what_is_to_be_encrypted_does_not_leave_in_clear: what_is_to_be_encrypted_does_not_leave_in_clear_over_udp, what_is_to_be_encrypted_does_not_leave_in_clear_on_the_fast_path);
+over_both!(ipsec_policy_is_not_bypassed: what_is_to_be_encrypted_does_not_leave_in_clear_over_udp, what_is_to_be_encrypted_does_not_leave_in_clear_on_the_fast_path);
 
-/// Copies that the program addresses would get past a rule that names a member, and so would the broadcast that they are made of.
-fn a_member_that_an_output_rule_names_gets_nothing(backend: BackendChoice) {
+/// Neither the broadcast template nor its clones would match an output rule for a member's address.
+fn output_rule_is_not_bypassed(backend: BackendChoice) {
     let cluster = cluster(backend);
     let mut client = cluster.client().unwrap();
-    work(&cluster, &mut client, 1);
+    write_and_verify(&cluster, &mut client, 1);
     let leader = leader(&cluster);
-    let shut_out = (leader + 1) % MEMBERS;
-    let to = cluster.config().replicas[shut_out];
-    let acked = || count(&statuses(&cluster)[shut_out], "tx_ack");
+    let blocked = (leader + 1) % MEMBERS;
+    let to = cluster.config().replicas[blocked];
+    let acked = || count(&statuses(&cluster)[blocked], "tx_ack");
     let rule = format!(
         "add table inet t; add chain inet t out {{ type filter hook output priority 0; }}; \
          add rule inet t out ip daddr {} udp dport {} drop",
@@ -49,16 +49,16 @@ fn a_member_that_an_output_rule_names_gets_nothing(backend: BackendChoice) {
     );
     let before = under_load(cluster.client().unwrap(), || {
         nft(&cluster, leader, &rule);
-        hear(&cluster, leader, &format!("this host cannot send to replica {shut_out} at {to}"));
+        wait_for_log(&cluster, leader, &format!("this host cannot send to replica {blocked} at {to}"));
         acked()
     });
-    assert_eq!(acked(), before, "it heard of what was not for it");
+    assert_eq!(acked(), before, "a Prepare bypassed the rule");
     under_load(cluster.client().unwrap(), || {
         nft(&cluster, leader, "delete table inet t");
-        hear(&cluster, leader, &format!("this host can send to replica {shut_out} again"));
+        wait_for_log(&cluster, leader, &format!("this host can send to replica {blocked} again"));
     });
-    let acks = work(&cluster, &mut client, 2);
-    assert!(backend == BackendChoice::Udp || is_each(acks), "{acks} acks");
+    let acks = write_and_verify(&cluster, &mut client, 2);
+    assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
 }
 
-over_both!(a_member_that_an_output_rule_names_gets_nothing: a_member_that_an_output_rule_names_gets_nothing_over_udp, a_member_that_an_output_rule_names_gets_nothing_on_the_fast_path);
+over_both!(output_rule_is_not_bypassed: a_member_that_an_output_rule_names_gets_nothing_over_udp, a_member_that_an_output_rule_names_gets_nothing_on_the_fast_path);

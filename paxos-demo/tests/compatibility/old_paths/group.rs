@@ -1,4 +1,4 @@
-//! Groups: their configuration, their processes, and what these keep.
+//! The 0.1.0 API for configurations, local clusters, data directories and key files.
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ address = "10.0.0.2:7000"
 "#;
 
 #[test]
-fn a_configuration_is_read_as_it_always_was() {
+fn config_format_is_stable() {
     let config = ClusterConfig::parse(CONFIG).unwrap();
     let members = (1..=2).map(|host| ([10, 0, 0, host], 7000).into()).collect();
     let expected = ClusterConfig {
@@ -55,14 +55,14 @@ fn a_configuration_is_read_as_it_always_was() {
     };
     assert_eq!(config, expected);
     assert_eq!(ClusterConfig::parse(&config.to_toml()).unwrap(), config);
-    // Data directories carry the first, datagrams the second.
+    // Data directories store the first hash, and datagrams carry the second.
     assert_eq!((config.config_hash(), config.wire_hash()), (0x9185_0c5a_136e_8431, 0xb0ed_7f3b_7b1e_ed42));
     let wrong = CONFIG.replace("group = 5", "gruop = 5");
     assert!(matches!(ClusterConfig::parse(&wrong), Err(ConfigError::Line { line: 2, .. })));
 }
 
 #[test]
-fn the_command_line_is_read_as_it_always_was() {
+fn command_line_is_stable() {
     let words =
         "paxos-demo replica --config c.toml --id 1 --backend udp --data-dir d --bootstrap --durability disk";
     let Command::Replica(args) = Cli::try_parse_from(words.split(' ')).unwrap().command else { panic!() };
@@ -71,7 +71,7 @@ fn the_command_line_is_read_as_it_always_was() {
 }
 
 #[test]
-fn a_group_of_processes_serves_clients() {
+fn cluster_serves_clients() {
     let mut spec = Spec::new(3).unwrap();
     spec.program = env!("CARGO_BIN_EXE_paxos-demo").into();
     spec.loopback = true;
@@ -88,7 +88,7 @@ fn a_group_of_processes_serves_clients() {
 }
 
 #[test]
-fn a_data_directory_keeps_what_it_was_given() {
+fn data_directory_persists_state() {
     let dir = tempfile::tempdir().unwrap();
     let open = |bootstrap| storage::open(dir.path(), Durability::Disk, ReplicaId(1), 7, bootstrap);
     assert!(matches!(open(false), Err(StorageError::NoState { .. })));
@@ -108,12 +108,12 @@ fn a_data_directory_keeps_what_it_was_given() {
     assert_eq!((opened.log, opened.persisted.view, opened.first_life), (vec![entry], View(3), false));
     assert!(opened.persisted.incarnation > incarnation);
 
-    let mut nothing = MemoryStorage::without_directory(ReplicaId(0), 7);
-    assert_eq!(nothing.storage.poll().unwrap().durable, OpNumber(0));
+    let mut volatile = MemoryStorage::without_directory(ReplicaId(0), 7);
+    assert_eq!(volatile.storage.poll().unwrap().durable, OpNumber(0));
 }
 
 #[test]
-fn a_key_is_changed_in_steps() {
+fn key_rotates_in_steps() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("group.key");
     for (step, sends, accepts) in [

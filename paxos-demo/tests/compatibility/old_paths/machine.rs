@@ -1,4 +1,4 @@
-//! The replicated service and its snapshots, and how what it answers is checked.
+//! The 0.1.0 API for the replicated service, its snapshots and the linearizability checker.
 
 use electrode::types::OpNumber;
 use paxos_demo::batch::BatchEntry;
@@ -34,7 +34,7 @@ fn service() -> Service {
 }
 
 #[test]
-fn a_service_is_applied_copied_and_restored() {
+fn service_snapshot_round_trips() {
     let service = service();
     let mut result = Vec::new();
     service.read(&encoded(Command::Get { key: b"a" }), &mut result);
@@ -49,14 +49,14 @@ fn a_service_is_applied_copied_and_restored() {
     assert_eq!(restored.lookup(7, 4), service.lookup(7, 4));
     assert!(matches!(restored.lookup(7, 4), Lookup::Cached(_)));
 
-    let mut bent = bytes.to_vec();
-    *bent.last_mut().unwrap() ^= 1;
-    assert_eq!(Service::restore(&bent, 8).unwrap_err(), SnapshotError::Checksum);
+    let mut corrupted = bytes.to_vec();
+    *corrupted.last_mut().unwrap() ^= 1;
+    assert_eq!(Service::restore(&corrupted, 8).unwrap_err(), SnapshotError::Checksum);
 }
 
-/// The bytes are on disks, and members of two versions send them to each other.
+/// Digests are stored on disk and compared between releases.
 #[test]
-fn equal_histories_have_the_digest_that_they_always_had() {
+fn digest_is_stable() {
     let digest = service().digest();
     assert_eq!(digest.to_string().parse(), Ok(digest));
     assert_eq!(digest.to_string(), "0d421278f9c86063b18893f0c1dd3e3b");
@@ -65,7 +65,7 @@ fn equal_histories_have_the_digest_that_they_always_had() {
 }
 
 #[test]
-fn a_snapshot_is_encoded_elsewhere() {
+fn snapshot_is_encoded_in_background() {
     let service = service();
     let mut encoder = ThreadEncoder::default();
     encoder.encode(Box::new(service.snapshot(OpNumber(4))));
@@ -79,7 +79,7 @@ fn a_snapshot_is_encoded_elsewhere() {
 }
 
 #[test]
-fn a_session_is_remembered_until_others_need_its_room() {
+fn client_table_caches_and_evicts() {
     let mut table = ClientTable::new(1);
     assert_eq!(table.commit(1, 1, |result| result.push(9)), Some(&[9][..]));
     assert_eq!(table.commit(1, 1, |_| panic!("executed before")), None);
@@ -90,7 +90,7 @@ fn a_session_is_remembered_until_others_need_its_room() {
 }
 
 #[test]
-fn a_store_stands_alone() {
+fn store_works_standalone() {
     let mut store = KvStore::at(10);
     store.set(b"k", b"v", Some(20));
     assert_eq!(store.get(b"k").map(|pair| &*pair.value), Some(&b"v"[..]));

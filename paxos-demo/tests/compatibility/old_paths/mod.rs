@@ -1,8 +1,8 @@
-//! A program that was written against the first release (a601d3f). It must compile and pass for good, so it is not
-//! edited: what breaks it breaks the programs of others.
+//! Code written against version 0.1.0 (a601d3f). Never adapt its calls to a newer API: a change that breaks
+//! them also breaks users' programs.
 //!
-//! `scripts/api` checks every public name and type; these tests use the library as its users do. They leave types out
-//! where a user may, for a type parameter with a default is no help to inference.
+//! `scripts/api` checks every public name and type; these tests use the library as its users do. They omit
+//! type annotations where a user may, because a default type parameter does not help inference.
 
 mod group;
 mod machine;

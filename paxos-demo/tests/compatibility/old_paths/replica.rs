@@ -1,4 +1,4 @@
-//! The replica and what it is made of, driven by hand.
+//! The 0.1.0 API for the replica core and its components, driven without I/O.
 
 use std::net::SocketAddr;
 
@@ -27,21 +27,26 @@ fn set(key: &[u8], value: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Replica `peer` says Hello and answers ours.
-fn meet(replica: &mut Replica, peer: u8) {
-    let (id, life) = (ReplicaId(peer), 10 + u32::from(peer));
-    replica.on_member_heard(0, id, life);
-    replica.on_peer_message(0, id, life, PeerMessage::Hello { config_hash: HASH, born: life });
+/// Completes the handshake with `peer`.
+fn handshake(replica: &mut Replica, peer: u8) {
+    let (id, peer_incarnation) = (ReplicaId(peer), 10 + u32::from(peer));
+    replica.on_member_heard(0, id, peer_incarnation);
+    replica.on_peer_message(
+        0,
+        id,
+        peer_incarnation,
+        PeerMessage::Hello { config_hash: HASH, born: peer_incarnation },
+    );
     let incarnation = replica.config().incarnation;
-    let welcome = PeerMessage::Welcome { config_hash: HASH, incarnation, born: life };
-    replica.on_peer_message(0, id, life, welcome);
+    let welcome = PeerMessage::Welcome { config_hash: HASH, incarnation, born: peer_incarnation };
+    replica.on_peer_message(0, id, peer_incarnation, welcome);
 }
 
 #[test]
-fn a_leader_takes_a_request_to_its_reply() {
+fn leader_commits_request_and_replies() {
     let config = ReplicaConfig { heartbeat_ns: 1_000_000, ..ReplicaConfig::new(ReplicaId(0), 3, 10, HASH) };
     let mut replica = Replica::new(0, config).unwrap();
-    (1..3).for_each(|peer| meet(&mut replica, peer));
+    (1..3).for_each(|peer| handshake(&mut replica, peer));
     let mut opened = false;
     while let Some(action) = replica.next_action() {
         opened |= matches!(action, Action::OpenGate { role: GateRole::Lead, view: View(0), .. });
@@ -74,7 +79,7 @@ fn a_leader_takes_a_request_to_its_reply() {
 }
 
 #[test]
-fn a_replica_begins_with_what_it_remembers() {
+fn replica_starts_from_persisted_state() {
     let mut payload = Vec::new();
     batch::encode_header(1, &mut payload);
     BatchEntry::whole(5, 1, &set(b"k", b"v")).encode(&mut payload);
@@ -93,7 +98,7 @@ fn a_replica_begins_with_what_it_remembers() {
 }
 
 #[test]
-fn a_log_is_contiguous() {
+fn log_is_contiguous() {
     let mut log = Log::default();
     let entry = |op| LogEntry {
         view: View(0),
@@ -110,7 +115,7 @@ fn a_log_is_contiguous() {
 }
 
 #[test]
-fn requests_wait_in_batches() {
+fn requests_are_batched() {
     let mut batcher = Batcher::new(Batching::Auto, 1000);
     batcher.push_request(1, 1, b"one");
     batcher.push_request(2, 1, b"two");
@@ -125,7 +130,7 @@ fn requests_wait_in_batches() {
 }
 
 #[test]
-fn a_broken_rule_has_a_name() {
+fn planted_bug_parses_by_name() {
     let plant: Plant = "B1".parse().unwrap();
     assert!(Plants::NONE.with(plant).has(Plant::B1));
     assert_eq!((plant.rule(), Plant::ALL.contains(&plant)), ("U4", true));

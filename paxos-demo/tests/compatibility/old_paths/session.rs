@@ -1,4 +1,4 @@
-//! What clients and replicas say to each other, and a session with a group that the test plays.
+//! The 0.1.0 API for client sessions and the wire format.
 
 use std::time::{Duration, Instant};
 
@@ -30,7 +30,7 @@ fn reply<'a>(session: &Session, status: ReplyStatus, result: &'a [u8]) -> Client
 }
 
 #[test]
-fn a_session_finds_the_leader_and_gets_its_answer() {
+fn session_follows_redirect_to_leader() {
     let group = group();
     let now = Instant::now();
     let mut session = Session::new(0);
@@ -41,8 +41,8 @@ fn a_session_finds_the_leader_and_gets_its_answer() {
         Some(Packet::Request(ClientRequest { command: b"command", .. }))
     ));
 
-    let elsewhere = reply(&session, ReplyStatus::NotLeader, b"");
-    assert_eq!(session.on_reply(&group, &elsewhere, now), Step::Send);
+    let redirect = reply(&session, ReplyStatus::NotLeader, b"");
+    assert_eq!(session.on_reply(&group, &redirect, now), Step::Send);
     assert_eq!(session.target(), 2);
     let done = Packet::Reply(reply(&session, ReplyStatus::Ok, b"result"));
     assert_eq!(session.on_packet(&group, &done, now), Step::Done);
@@ -50,7 +50,7 @@ fn a_session_finds_the_leader_and_gets_its_answer() {
 }
 
 #[test]
-fn a_session_without_an_answer_does_not_know() {
+fn timeout_gives_unknown_outcome() {
     let group = group();
     let start = Instant::now();
     let mut session = Session::with_id(77, 1);
@@ -65,7 +65,7 @@ fn a_session_without_an_answer_does_not_know() {
 }
 
 #[test]
-fn datagrams_are_what_they_were() {
+fn client_wire_format_is_stable() {
     let mut bytes = Vec::new();
     ClientRequest { client: 1, request: 2, attempt: 3, command: b"c" }.encode(&mut bytes).unwrap();
     assert_eq!(bytes, [1, 0, 1, 0, 3, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, b'c']);
@@ -78,7 +78,7 @@ fn datagrams_are_what_they_were() {
     let whole = [7; 3000];
     let mut assemblies = Assemblies::default();
     let added: Vec<_> =
-        message::window(1, 1, 1, &whole, 0, 1392).map(|part| assemblies.add(0, &part)).collect();
+        message::window(1, 1, 1, &whole, 0, 1392).map(|fragment| assemblies.add(0, &fragment)).collect();
     assert_eq!(added.last(), Some(&Added::Whole(whole.to_vec())));
     assert_eq!(checksum(&whole), checksum(&[7; 3000]));
     assert_eq!(Have { client: 1, request: 1, have: 9 }.have, 9);
@@ -86,7 +86,7 @@ fn datagrams_are_what_they_were() {
 }
 
 #[test]
-fn messages_between_replicas_are_what_they_were() {
+fn peer_wire_format_is_stable() {
     let start = ViewStart { origin: View(1), length: OpNumber(2), last_op: OpNumber(3), commit: OpNumber(2) };
     let (view, first, last) = (View(300), OpNumber(4), OpNumber(5));
     for (message, bytes) in [

@@ -1,4 +1,4 @@
-//! What measures, loads and simulates groups.
+//! The 0.1.0 API for measurement, load generation and reports.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use paxos_demo::workload::model::Model;
 use paxos_demo::workload::{Control, Phase};
 
 #[test]
-fn small_strings_come_from_one_buffer() {
+fn arena_copies_and_builds() {
     let mut arena = Arena::default();
     let (one, two) = (arena.copy(b"one"), arena.build(3, |out| out.extend_from_slice(b"two")));
     assert_eq!((&one[..], &two[..]), (&b"one"[..], &b"two"[..]));
@@ -27,7 +27,7 @@ fn cpu_time_is_read() {
 }
 
 #[test]
-fn a_stop_is_shared() {
+fn stop_is_shared_between_clones() {
     let stop = Stop::default();
     assert!(!stop.clone().requested());
     stop.clone().request();
@@ -35,7 +35,7 @@ fn a_stop_is_shared() {
 }
 
 #[test]
-fn a_store_passes_the_model_of_the_load() {
+fn store_matches_workload_model() {
     let (mut store, mut model) = (KvStore::default(), Model::new(1, 16));
     for _ in 0..100 {
         let (mut command, mut result) = (Vec::new(), Vec::new());
@@ -89,7 +89,7 @@ fn run(backend: &str, rps: f64) -> Run {
 }
 
 #[test]
-fn a_report_compares_its_runs() {
+fn report_summarises_runs() {
     let host = Host {
         kernel: "6.1".to_owned(),
         cpus: 2,

@@ -1,4 +1,4 @@
-//! The process half: what user space does around the kernel.
+//! The process half of a replica: the steps that user space takes.
 
 pub mod normal;
 pub mod recovery;
@@ -8,17 +8,17 @@ use crate::bounds::{Bounds, Durability};
 use crate::network::Ack;
 use crate::state::{Id, State};
 
-/// U7: an ack that user space sends for all of its log.
+/// U7: acks the whole log from user space.
 fn acknowledge_log(state: &mut State, at: Id) {
     let process = state.at(at).process;
     let op = process.log.last_op();
     if op > 0 && at != state.leader(process.view) {
-        let (life, view, opening) = (process.life, process.view, process.opening);
-        state.network.send_ack(Ack { from: at, life, view, opening, op, genuine: true });
+        let (incarnation, view, leader_epoch) = (process.incarnation, process.view, process.leader_epoch);
+        state.network.send_ack(Ack { from: at, incarnation, view, leader_epoch, op, genuine: true });
     }
 }
 
-/// D3: view state is on disk before anyone hears of it; in `disk` mode the log too.
+/// D3: persists the view state, and the log in `disk` mode, before any message reveals them.
 fn persist(bounds: &Bounds, state: &mut State, at: Id) {
     let replica = state.at_mut(at);
     replica.disk.view = replica.process.view;

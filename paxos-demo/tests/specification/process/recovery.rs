@@ -3,13 +3,14 @@
 use super::{acknowledge_log, persist};
 use crate::bounds::{Bounds, Durability};
 use crate::kernel;
-use crate::network::Answer;
-use crate::plants::Plant;
-use crate::state::{Disk, GateState, Id, Kernel, Life, Log, Process, State, Status};
+use crate::network::RecoveryResponse;
+use crate::planted_bugs::Bug;
+use crate::state::{Disk, GateState, Id, Incarnation, Kernel, Log, Process, State, Status};
 
-/// A replica dies and comes back as its next life. One step: a dead replica does nothing, and so does one that
-/// is not scheduled. The kernel's programs die with the process; programs that outlive it for a moment are those
-/// of a process that is not scheduled either, as long as the next life waits for their end (D4).
+/// Crashes a replica and starts its next incarnation.
+///
+/// This is one step, because a crashed replica is indistinguishable from an unscheduled one. That also covers
+/// programs that briefly outlive their process, since the next incarnation waits for them (D4).
 pub fn restart(bounds: &Bounds, state: &mut State, at: Id) {
     if state.restarts_left == 0 {
         return;
@@ -17,16 +18,16 @@ pub fn restart(bounds: &Bounds, state: &mut State, at: Id) {
     state.restarts_left -= 1;
     let leader = state.leader(state.at(at).disk.view) == at;
     let replica = state.at_mut(at);
-    replica.disk.life += 1;
-    if bounds.plant != Some(Plant::P9) {
+    replica.disk.incarnation += 1;
+    if bounds.bug != Some(Bug::P9) {
         replica.kernel = Kernel::default();
     }
     let disk = replica.disk;
     let entered = disk.view == disk.last_normal_view;
-    let resumes = match bounds.plant {
-        Some(Plant::A17) => true,
-        Some(Plant::P11) => leader,
-        // `disk` mode loses nothing that was acked: a follower goes on. L11: a leader does not.
+    let resumes = match bounds.bug {
+        Some(Bug::A17) => true,
+        Some(Bug::P11) => leader,
+        // `disk` mode loses nothing that was acked, so a follower resumes. A leader does not (L11).
         _ => bounds.durability == Durability::Disk && entered && !leader,
     };
     let status = match bounds.durability {
@@ -38,13 +39,13 @@ pub fn restart(bounds: &Bounds, state: &mut State, at: Id) {
         Durability::Disk => disk.log,
         Durability::Memory => Log::default(),
     };
-    let opening = if leader { disk.life } else { replica.process.opening };
+    let leader_epoch = if leader { disk.incarnation } else { replica.process.leader_epoch };
     replica.process = Process {
         status,
         view: disk.view,
         last_normal_view: disk.last_normal_view,
-        life: disk.life,
-        opening,
+        incarnation: disk.incarnation,
+        leader_epoch,
         log,
     };
     if resumes {
@@ -52,58 +53,61 @@ pub fn restart(bounds: &Bounds, state: &mut State, at: Id) {
     }
 }
 
-/// A replica dies, and comes back from a copy of its disk that was made when the group had formed. The others know it from a life that
-/// the copy does not know of, so it recovers, in a view that is none of those in which it may have promised something (D7). Here that
-/// is the last view that there is.
+/// Restarts a replica from a copy of its disk that was taken just after bootstrap.
+///
+/// Its peers know an incarnation that the copy lacks, so it must recover in a view above all in which it may
+/// have voted or acked (D7). The model uses its last view.
 pub fn restore(bounds: &Bounds, state: &mut State, at: Id) {
-    let (beyond, disk) = (bounds.views - 1, state.at(at).disk);
-    if state.restarts_left == 0 || disk.view >= beyond {
+    let (last_view, disk) = (bounds.views - 1, state.at(at).disk);
+    if state.restarts_left == 0 || disk.view >= last_view {
         return;
     }
-    state.at_mut(at).disk = Disk { view: 0, last_normal_view: 0, life: disk.life, log: Log::default() };
+    state.at_mut(at).disk =
+        Disk { view: 0, last_normal_view: 0, incarnation: disk.incarnation, log: Log::default() };
     restart(bounds, state, at);
-    if bounds.plant != Some(Plant::P15) {
+    if bounds.bug != Some(Bug::P15) {
         let replica = state.at_mut(at);
         kernel::freeze(&mut replica.kernel);
-        replica.disk.view = beyond;
-        (replica.process.status, replica.process.view) = (Status::Recovering, beyond);
+        replica.disk.view = last_view;
+        (replica.process.status, replica.process.view) = (Status::Recovering, last_view);
     }
 }
 
-/// A normal replica answers one that recovers. From then on it counts acks of the new life only, see
-/// [`State::fence`]. (Everybody is asked again and again: the question is no message of the model.)
-pub fn answer(state: &mut State, from: Id, to: Id) {
-    let (process, asker) = (state.at(from).process, state.at(to).process);
-    if process.status != Status::Normal || asker.status != Status::Recovering || from == to {
+/// Sends a recovery response. From then on the sender counts only acks of the new incarnation
+/// ([`State::fence`]). The request is not modelled, because it is repeated to all peers.
+pub fn respond(state: &mut State, from: Id, to: Id) {
+    let (process, requester) = (state.at(from).process, state.at(to).process);
+    if process.status != Status::Normal || requester.status != Status::Recovering || from == to {
         return;
     }
     let leads = state.leader(process.view) == from;
-    let answer = Answer {
+    let response = RecoveryResponse {
         from,
         to,
-        life: asker.life,
+        incarnation: requester.incarnation,
         view: process.view,
-        opening: process.opening,
+        leader_epoch: process.leader_epoch,
         log: leads.then_some(process.log),
     };
-    state.network.send_answer(answer);
+    state.network.send_response(response);
 }
 
-/// Recovery ends with answers of f+1 replicas, among them the leader of the highest view that they name, which
-/// is at least the persisted one.
-pub fn recover(bounds: &Bounds, state: &mut State, at: Id, answer: Answer) {
+/// Completes recovery, given f+1 responses that include the leader of their highest view. That view must be
+/// at least the persisted one.
+pub fn recover(bounds: &Bounds, state: &mut State, at: Id, response: RecoveryResponse) {
     let replica = state.at(at);
-    let ours = |other: &&Answer| (other.to, other.life) == (at, replica.process.life);
-    let Some(log) = answer.log.filter(|_| ours(&&answer)) else { return };
-    if replica.process.status != Status::Recovering || answer.view < replica.disk.view {
+    let is_for_us =
+        |other: &&RecoveryResponse| (other.to, other.incarnation) == (at, replica.process.incarnation);
+    let Some(log) = response.log.filter(|_| is_for_us(&&response)) else { return };
+    if replica.process.status != Status::Recovering || response.view < replica.disk.view {
         return;
     }
     let mut others: Vec<Id> = state
         .network
-        .answers()
+        .responses()
         .iter()
-        .filter(ours)
-        .filter(|other| other.from != answer.from && other.view <= answer.view)
+        .filter(is_for_us)
+        .filter(|other| other.from != response.from && other.view <= response.view)
         .map(|other| other.from)
         .collect();
     others.dedup();
@@ -112,9 +116,9 @@ pub fn recover(bounds: &Bounds, state: &mut State, at: Id, answer: Answer) {
     }
     let process = &mut state.at_mut(at).process;
     process.log = log;
-    process.view = answer.view;
-    process.last_normal_view = answer.view;
-    process.opening = answer.opening;
+    process.view = response.view;
+    process.last_normal_view = response.view;
+    process.leader_epoch = response.leader_epoch;
     process.status = Status::Normal;
     persist(bounds, state, at);
     kernel::open(bounds, state, at, GateState::Follow);
@@ -122,9 +126,9 @@ pub fn recover(bounds: &Bounds, state: &mut State, at: Id, answer: Answer) {
 }
 
 impl State {
-    /// The life from which on a leader counts a replica's acks: it has answered this one's Recovery (D4).
-    pub fn fence(&self, leader: Id, replica: Id) -> Life {
-        let answers = self.network.answers().iter();
-        answers.filter(|a| (a.from, a.to) == (leader, replica)).map(|a| a.life).max().unwrap_or(1)
+    /// Returns the lowest incarnation of `replica` whose acks `leader` counts: the last whose Recovery it answered (D4).
+    pub fn fence(&self, leader: Id, replica: Id) -> Incarnation {
+        let responses = self.network.responses().iter();
+        responses.filter(|a| (a.from, a.to) == (leader, replica)).map(|a| a.incarnation).max().unwrap_or(1)
     }
 }

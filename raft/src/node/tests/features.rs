@@ -252,7 +252,7 @@ fn after_a_power_cut_the_operator_can_accept_the_loss() {
 }
 
 #[test]
-fn mistakes_are_named() {
+fn configuration_errors_name_their_cause() {
     let mut group = group_with_journal();
     let [one, two, three, ..] = group.addresses[..] else { unreachable!() };
     group.crash(2);

@@ -1,12 +1,12 @@
 //! What can go wrong when a kernel acknowledges for raft-rs. Each scenario must pass, and must fail with its planted bug.
 
-use super::super::plant::{PLANT, Plant};
+use super::super::planted_bug::{PLANT, Plant};
 use super::*;
 
 #[track_caller]
-fn check(acks: Acks, plant: Plant, symptom: &str, scenario: impl Fn(&mut Group)) {
+fn check(acks: Acks, bug: Plant, symptom: &str, scenario: impl Fn(&mut Group)) {
     let Some(()) = Group::over_ebpf(acks).as_mut().map(&scenario) else { return };
-    PLANT.set(Some(plant));
+    PLANT.set(Some(bug));
     let outcome = catch_unwind(AssertUnwindSafe(|| scenario(&mut Group::over_ebpf(acks).unwrap())));
     PLANT.set(None);
     let panic = outcome.expect_err("the planted bug went unnoticed");
@@ -130,7 +130,7 @@ fn nothing_is_acknowledged_while_a_snapshot_is_requested() {
 #[test]
 fn acknowledged_entries_survive_a_crash_before_they_are_persisted() {
     check(Acks::Kernel, Plant::LogNotPinned, "lost acknowledged entries", |group| {
-        let (without, large) = (group.stop(3), "x".repeat(20_000));
+        let (stale_storage, large) = (group.stop(3), "x".repeat(20_000));
         group.commit_by_kernels("drained");
         group.at(2).poll();
         let index = group.commit_by_kernels(&*large);
@@ -142,7 +142,7 @@ fn acknowledged_entries_survive_a_crash_before_they_are_persisted() {
             group.start(2, storage);
             assert_eq!(group.at(2).log().last_index(), index, "lost acknowledged entries");
         }
-        group.start(3, without);
+        group.start(3, stale_storage);
         group.elect(2, &[2, 3]);
         assert_eq!(group.at(3).applied, ["drained", &large]);
     });
@@ -171,7 +171,7 @@ fn by_default_an_ack_waits_for_the_sync() {
 #[test]
 fn after_a_host_crash_a_member_votes_only_once_it_has_caught_up() {
     check(Acks::Kernel, Plant::VoteWhileRecovering, "elected without a committed entry", |group| {
-        let without = group.stop(3);
+        let stale_storage = group.stop(3);
         group.commit_by_kernels("committed");
         let storage = group.crash(2);
         group.reboot(2);
@@ -179,17 +179,17 @@ fn after_a_host_crash_a_member_votes_only_once_it_has_caught_up() {
         // A clean restart does not end the recovery.
         let storage = group.stop(2);
         group.start(2, storage);
-        group.start(3, without);
+        group.start(3, stale_storage);
         group.at(3).node.campaign().unwrap();
         group.run_briefly(&[2, 3]);
         assert_eq!(group.at(3).node.raft.state, StateRole::Candidate, "elected without a committed entry");
         assert!(group.at(2).node.campaign().is_err() && !(0..100).any(|_| group.at(2).node.tick()));
 
         // The leader is still the one that believes that member 2 has the entry.
-        let without = group.stop(3);
+        let stale_storage = group.stop(3);
         group.converge(1, &[1, 2]);
         assert!(!group.at(2).node.is_recovering());
-        group.start(3, without);
+        group.start(3, stale_storage);
         group.run_briefly(&[2, 3]);
         group.at(2).node.campaign().unwrap();
         group.elect(2, &[2, 3]);

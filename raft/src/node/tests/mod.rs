@@ -1,4 +1,4 @@
-//! Groups in one thread. A member runs only when the test says so, while its kernel keeps acknowledging.
+//! A single-threaded test harness. A member runs only when the test steps it, while its kernel keeps acknowledging.
 
 mod features;
 mod hazards;
@@ -145,9 +145,9 @@ impl Group {
     }
 
     fn open(&self, id: u64, storage: MemStorage, config: Config) -> crate::Result<Node<MemStorage>> {
-        let plant = super::plant::PLANT.get();
+        let bug = super::planted_bug::PLANT.get();
         let open = || {
-            super::plant::PLANT.set(plant);
+            super::planted_bug::PLANT.set(bug);
             Node::new(&raft::Config::new(id), storage, &slog::Logger::root(slog::Discard, slog::o!()), config)
         };
         match self.kernel.as_ref().zip(self.addresses.iter().position(|(other, _)| *other == id)) {
@@ -213,7 +213,7 @@ impl Group {
 
     /// Enough steps for anything that needs no retransmission. A planted bug gets time for some.
     fn run_briefly(&mut self, ids: &[u64]) {
-        let mut rounds = 0..if super::plant::PLANT.get().is_some() { 2000 } else { 100 };
+        let mut rounds = 0..if super::planted_bug::PLANT.get().is_some() { 2000 } else { 100 };
         self.run(ids, |_| rounds.next().is_none());
     }
 

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use electrode::types::{ReplicaId, ReplicaSet};
 
-use super::{Membership, PATIENCE, STEP};
+use super::{Membership, POLL_INTERVAL, RESPONSE_TIMEOUT};
 use crate::client::session::random_id;
 use crate::client::socket::{ignore_transient, receive};
 use crate::core::identity::{Coordinator, Recovery, RecoveryError};
@@ -25,7 +25,7 @@ impl Membership {
         let mut coordinator = Coordinator::new(members.len(), random_id());
         let start = Instant::now();
         while !self.group.active().difference(coordinator.responders()).is_empty()
-            && start.elapsed() < PATIENCE
+            && start.elapsed() < RESPONSE_TIMEOUT
         {
             self.exchange(&mut coordinator)?;
         }
@@ -39,7 +39,7 @@ impl Membership {
             return Err(RecoveryError::Outdated(outdated));
         }
         let (recovery, start) = (coordinator.plan(without_missing)?, Instant::now());
-        while recovery.is_some() && !self.only_tries && !coordinator.is_done() {
+        while recovery.is_some() && !self.dry_run && !coordinator.is_done() {
             if start.elapsed() >= self.timeout {
                 return Err(RecoveryError::TimedOut);
             }
@@ -48,7 +48,7 @@ impl Membership {
         Ok(recovery)
     }
 
-    /// Sends one request to each member and collects responses for a moment.
+    /// Sends one request to each member and collects responses for one poll interval.
     fn exchange(&self, coordinator: &mut Coordinator) -> io::Result<()> {
         let (mut packet, mut buffer) = (Vec::new(), [0; 2048]);
         for (member, address) in (0..).map(ReplicaId).zip(self.group.members()) {
@@ -56,7 +56,7 @@ impl Membership {
             // Removed members too, because the best log may lack their removal.
             ignore_transient(self.socket.send_to(&packet, address))?;
         }
-        let end = Instant::now() + STEP;
+        let end = Instant::now() + POLL_INTERVAL;
         while Instant::now() < end {
             let Some(length) = receive(&self.socket, &mut buffer, end)? else { continue };
             if let Ok((_, payload)) = electrode::wire::parse(self.group.decrypt(&mut buffer[..length])) {

@@ -1,28 +1,28 @@
-//! Where the members are, for all who ask in one process.
+//! Member addresses, shared by the sessions of a process.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
-/// The addresses by index. Clones see each change of any of them. What was read stays readable: changes are rare, and none is
-/// forgotten.
+/// The addresses by member index, shared by all clones. Updates are rare, so they form an append-only list,
+/// and borrowed slices stay valid without a lock.
 #[derive(Clone, Debug)]
 pub(super) struct Addresses(Arc<Entry>);
 
 #[derive(Debug)]
 struct Entry {
     members: Vec<SocketAddr>,
-    later: OnceLock<Arc<Entry>>,
+    next: OnceLock<Arc<Entry>>,
 }
 
 impl Addresses {
     pub fn new(members: Vec<SocketAddr>) -> Self {
-        Self(Arc::new(Entry { members, later: OnceLock::new() }))
+        Self(Arc::new(Entry { members, next: OnceLock::new() }))
     }
 
     fn last(&self) -> &Entry {
         let mut last = &*self.0;
-        while let Some(later) = last.later.get() {
-            last = later;
+        while let Some(next) = last.next.get() {
+            last = next;
         }
         last
     }
@@ -31,11 +31,11 @@ impl Addresses {
         &self.last().members
     }
 
-    pub fn change(&self, members: &[SocketAddr]) {
+    pub fn set(&self, members: &[SocketAddr]) {
         while self.get() != members {
-            // Somebody else may be quicker, and then is overruled.
+            // If a concurrent update wins, the next iteration appends after it.
             let _ =
-                self.last().later.set(Arc::new(Entry { members: members.to_vec(), later: OnceLock::new() }));
+                self.last().next.set(Arc::new(Entry { members: members.to_vec(), next: OnceLock::new() }));
         }
     }
 }
@@ -45,13 +45,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_seen_by_all() {
+    fn clones_see_updates() {
         let [old, new]: [Vec<SocketAddr>; 2] = [7100, 7200].map(|port| vec![([10, 0, 0, 1], port).into()]);
         let addresses = Addresses::new(old.clone());
         let (other, before) = (addresses.clone(), addresses.get());
-        other.change(&new);
+        other.set(&new);
         assert_eq!((addresses.get(), before), (&new[..], &old[..]));
-        other.change(&old);
+        other.set(&old);
         assert_eq!(addresses.get(), old);
     }
 }

@@ -1,15 +1,16 @@
 //! Leader discovery: while a request waits, the client asks every member who leads.
 //!
 //! Removed members keep their indexes, so most addresses of a long-lived group may be dead, and retrying through them takes too
-//! long. The [query](Have::leader_query) is no copy of the request, so losing it leaves no doubt about a write. The sessions of a
-//! [`Group`] and its clones share one sweep through the members and its result.
+//! long. The [query](Have::leader_query) does not contain the request, so losing it cannot make a write's
+//! outcome unknown. The sessions of a [`Group`] and its clones share one sweep through the members and its
+//! result.
 
 use std::time::Instant;
 
 use electrode::types::{ReplicaId, ReplicaSet, View};
 
 use super::{Group, Session, Step};
-use crate::wire::message::{ClientReply, Have, ReplyStatus};
+use crate::wire::message::{ClientReply, FragmentAck, ReplyStatus};
 
 /// Up to this size, ordinary retries reach every member soon enough.
 const SMALL_GROUP: usize = 3;
@@ -18,7 +19,7 @@ const SWEEPS_PER_RETRY: u32 = 2;
 /// The first target of a session is a guess. Where members were added, it gets only this fraction of the retry interval.
 const FIRST_WAIT_DIVISOR: u32 = 16;
 
-/// What the sessions of a group share.
+/// The discovery state that the sessions of a group share.
 #[derive(Debug, Default)]
 pub(super) struct Sweeps {
     next_at: Option<Instant>,
@@ -104,7 +105,7 @@ impl<C> Session<C> {
         discovery.due = if discovery.remaining.is_empty() { next_at } else { now };
         let mut datagram = Vec::new();
         let is_local = self.near == Some(member.index());
-        group.append(&mut datagram, is_local, |out| Have::leader_query(self.id, members).encode(out));
+        group.append(&mut datagram, is_local, |out| FragmentAck::leader_query(self.id, members).encode(out));
         discovery.query = Some((member.index(), datagram));
         Step::Send
     }
@@ -112,7 +113,7 @@ impl<C> Session<C> {
     /// Handles the response to a query.
     pub(super) fn on_hint(&mut self, group: &Group, reply: &ClientReply<'_>, now: Instant) -> Step {
         match reply.status {
-            ReplyStatus::NotLeader => group.learn(reply.result),
+            ReplyStatus::NotLeader => group.merge_addresses(reply.result),
             // The leader itself, if it runs an earlier release.
             ReplyStatus::TryAgain if reply.result == ClientReply::BUSY => {}
             _ => return Step::Wait(self.resend_at()),
@@ -135,7 +136,7 @@ impl<C> Session<C> {
 
     fn follow_hint(&mut self, group: &Group, now: Instant) -> bool {
         self.hinted_leader(group)
-            .is_some_and(|leader| leader != self.asked && self.ask_now(group, leader, now))
+            .is_some_and(|leader| leader != self.asked && self.redirect(group, leader, now))
     }
 
     /// The member to try when the current target does not serve the request.

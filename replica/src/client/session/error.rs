@@ -1,4 +1,4 @@
-//! Why a request failed.
+//! The error type of a session.
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -6,7 +6,7 @@ pub enum RequestError {
     /// Nothing was applied: it was a read, or no copy left this process and all were refused.
     #[error("the group did not accept the request: {reason}; nothing was applied, try again")]
     TryAgain {
-        /// What the replicas said, if they said something.
+        /// The reason for the last refusal, or "no response".
         reason: &'static str,
     },
     /// No result arrived in time: whether it was applied is not known.
@@ -15,15 +15,15 @@ pub enum RequestError {
          applied. Check that a majority is running and reachable, and that `request_timeout_ms` suits the link"
     )]
     Unknown {
-        /// How long it was waited for.
+        /// The time waited, in milliseconds.
         waited_ms: u64,
-        /// Copies sent.
+        /// The number of attempts.
         sends: u32,
     },
-    /// The group forgot the session: whether the request was applied is not known.
+    /// The session was evicted from the client table, so the outcome is unknown.
     #[error("the session was evicted from the client table; the request may or may not have been applied")]
     SessionLost,
-    /// The session has asked for something later since: whether this was applied is not known any more.
+    /// The session has sent a later request, so the outcome of this one is no longer stored.
     #[error(
         "a later request of the same session superseded this one, which may or may not have been applied"
     )]
@@ -34,7 +34,7 @@ pub enum RequestError {
          members' cluster.toml"
     )]
     Full,
-    /// The command makes no sense to the group.
+    /// The leader rejected the command as malformed.
     #[error("the group refused the request as malformed")]
     Refused,
 }

@@ -15,7 +15,7 @@ use electrode::flow::{Limits, Requester};
 
 use super::Group;
 use super::timer::PROBE_DIVISOR;
-use crate::wire::message::{WINDOW_PARTS, window_end};
+use crate::wire::message::{WINDOW_FRAGMENTS, window_end};
 
 /// The fragments of a command per ack, and the fewest of a result per request.
 pub(super) const BLOCK_FRAGMENTS: usize = 4;
@@ -59,16 +59,16 @@ pub(super) struct Flow {
 }
 
 impl Flow {
-    /// A flow with an initial window of its own.
+    /// Creates a flow with its own initial window.
     pub fn new(group: &Group, range: Range<usize>, now: Instant) -> Self {
         let datagram = group.payload_bytes(false) as u64;
         let timeout = nanos(group.retry() / PROBE_DIVISOR)..=nanos(group.timeout());
-        let limits = Limits::new(datagram, WINDOW_PARTS as u64 * datagram..=WINDOW_BYTES_MAX, timeout);
+        let limits = Limits::new(datagram, WINDOW_FRAGMENTS as u64 * datagram..=WINDOW_BYTES_MAX, timeout);
         let requester = Requester::new(limits, 0);
         Self { requester, origin: now, base: 0, range, shared: None, active_at: now, timeout_min: None }
     }
 
-    /// A flow that shares the window of `path`, unless the initial window holds all of it.
+    /// Creates a flow that shares the window of `path`, unless the initial window covers the whole range.
     pub fn on_path(group: &Group, path: Path, range: Range<usize>, now: Instant) -> Self {
         if window_end(range.end, range.start, group.payload_bytes(false)) == range.end {
             return Self::new(group, range, now);
@@ -83,22 +83,22 @@ impl Flow {
     }
 
     /// Makes the next flow on `path` start with the initial window.
-    pub fn forget(group: &Group, path: Path) {
+    pub fn reset_path(group: &Group, path: Path) {
         group.paths().entry(path).or_default().finished = None;
     }
 
-    /// Whether the peer has responded to this flow or to the one that it continues.
+    /// Returns whether the peer has responded to this flow or to the one that it continues.
     pub fn is_established(&self) -> bool {
         self.timeout_min.is_some()
     }
 
-    /// When to call [`Self::next_block`] if nothing arrives.
+    /// Returns when to call [`Self::next_block`] if nothing arrives.
     pub fn deadline(&self) -> Option<Instant> {
         let earliest = self.active_at + self.timeout_min?;
         Some(earliest.max(self.origin + Duration::from_nanos(self.requester.deadline()?)))
     }
 
-    /// The transfers that share the window, including this one.
+    /// Returns the number of transfers that share the window, including this one.
     pub fn users(&self) -> usize {
         self.shared.as_ref().map_or(1, |(_, users)| Arc::strong_count(users) - 1).max(1)
     }
@@ -118,12 +118,12 @@ impl Flow {
         Some(self.offset(block.start)..self.offset(block.end))
     }
 
-    /// A timer has caused a transmission, whose ack also covers the blocks before it.
+    /// Records a timer-driven transmission, whose ack also covers the blocks before it.
     pub fn on_ack_elicited(&mut self, now: Instant) {
         self.requester.on_ack_elicited(nanos(now - self.origin));
     }
 
-    /// These bytes have reached their destination. Returns whether that is news.
+    /// Marks bytes as delivered. Returns whether any of them are new.
     pub fn on_delivered(&mut self, group: &Group, bytes: Range<usize>, now: Instant) -> bool {
         let positions = self.position(bytes.start)..self.position(bytes.end);
         if !self.requester.on_received(nanos(now - self.origin), positions) {
@@ -140,7 +140,7 @@ impl Flow {
         true
     }
 
-    /// Everything before this offset has reached its destination.
+    /// Returns the end of the contiguously delivered bytes.
     pub fn delivered(&self) -> usize {
         self.offset(self.requester.received())
     }

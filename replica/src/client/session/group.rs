@@ -1,4 +1,4 @@
-//! What a client knows of the group, and the datagrams that it speaks.
+//! A client's group configuration, and the framing of its datagrams.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,28 +18,28 @@ use super::flow::Paths;
 use crate::config::ClusterConfig;
 use crate::config::key_file::{KeyFile, KeyFileError};
 use crate::core::large;
-use crate::wire::message::{self, ClientReply, ClientRequest, GetCopy, Packet};
-use crate::wire::place::Places;
+use crate::wire::address::MemberAddresses;
+use crate::wire::message::{self, ClientReply, ClientRequest, Packet, SnapshotRequest};
 
-/// A payload that any network holds: IPv6 has packets of 1280 bytes everywhere, IPv4 nearly so.
-pub(crate) const SHORT_BYTES: usize = 1280 - 40 - 8 - HEADER_BYTES;
+/// The payload size at the minimum MTU. IPv6 guarantees 1280 bytes, and nearly all IPv4 paths carry as much.
+pub(crate) const MIN_MTU_PAYLOAD_BYTES: usize = 1280 - 40 - 8 - HEADER_BYTES;
 
-/// What a client knows of the group.
+/// The addresses, limits and key that a client needs to talk to a group.
 #[derive(Clone, Debug)]
 pub struct Group {
     origin: Origin,
     members: Addresses,
-    /// What they follow from: the configuration, and the log.
-    sources: Arc<Mutex<(Vec<SocketAddr>, Places)>>,
+    /// The sources of `members`: the configuration and the log.
+    sources: Arc<Mutex<(Vec<SocketAddr>, MemberAddresses)>>,
     payload_bytes_max: usize,
     command_bytes_max: usize,
     retry: Duration,
     timeout: Duration,
-    from: Option<SocketAddr>,
+    source: Option<SocketAddr>,
     voters: usize,
-    /// Whom reads ask first, whoever leads.
+    /// The member to which reads go first, even if it is not the leader.
     reads_at: Option<usize>,
-    /// What all clones ask with.
+    /// The client key, shared by all clones.
     key: Credential,
     sweeps: Arc<Mutex<Sweeps>>,
     paths: Arc<Mutex<Paths>>,
@@ -47,18 +47,18 @@ pub struct Group {
     removed: Arc<AtomicU32>,
 }
 
-/// A command that no replica can take.
+/// The error for a command that exceeds the group's size limit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the request of {bytes} bytes exceeds the group's limit of {max}; use a shorter key or value")]
 pub struct CommandTooLong {
-    /// Its length.
+    /// The command's length.
     pub bytes: usize,
-    /// The longest possible.
+    /// The limit.
     pub max: usize,
 }
 
 impl Group {
-    /// The group of a configuration.
+    /// Creates a group without a client key.
     pub fn new(config: &ClusterConfig) -> Self {
         Self {
             origin: Origin {
@@ -68,7 +68,7 @@ impl Group {
                 incarnation: 0,
             },
             members: Addresses::new(config.replicas.clone()),
-            sources: Arc::new(Mutex::new((config.replicas.clone(), Places::default()))),
+            sources: Arc::new(Mutex::new((config.replicas.clone(), MemberAddresses::default()))),
             payload_bytes_max: config.payload_bytes_max as usize,
             command_bytes_max: large::command_bytes_max(
                 message::part_bytes_max(config.payload_bytes_max as usize),
@@ -76,7 +76,7 @@ impl Group {
             ),
             retry: config.timeouts.client_retry(),
             timeout: config.timeouts.request_timeout(),
-            from: None,
+            source: None,
             voters: config.voters(),
             reads_at: None,
             key: Credential::default(),
@@ -86,17 +86,17 @@ impl Group {
         }
     }
 
-    /// The same, with the key that its clients need if the configuration names one.
+    /// Creates a group, and loads the client key if the configuration names one.
     pub fn with_key_of(config: &ClusterConfig) -> Result<Self, KeyFileError> {
         let group = Self::new(config);
         if let Some(path) = &config.client_key_file {
-            group.hold(KeyFile::load(path)?.keys().sends_with());
+            group.set_key(KeyFile::load(path)?.keys().sends_with());
         }
         Ok(group)
     }
 
-    /// Clients ask with this key from now on.
-    pub(crate) fn hold(&self, key: &Key) {
+    /// Sets the client key for all clones.
+    pub(crate) fn set_key(&self, key: &Key) {
         self.key.set(key);
     }
 
@@ -104,19 +104,19 @@ impl Group {
         self.key.encrypts()
     }
 
-    /// The same group for sessions whose payloads the caller puts into datagrams of its own.
+    /// Removes the key, for sessions whose payloads the caller frames and seals itself.
     pub(crate) fn without_key(self) -> Self {
         Self { key: Credential::default(), ..self }
     }
 
-    /// The same group for clients beside a member, who send from its address: a host may have routes that go by who sends.
+    /// Makes clients on a member's host send from that member's address, because the host may route by source address.
     #[must_use]
-    pub fn beside(mut self, member: usize) -> Self {
-        self.from = self.members().get(member).copied();
+    pub fn with_local_member(mut self, member: usize) -> Self {
+        self.source = self.members().get(member).copied();
         self
     }
 
-    /// The same group for clients whose reads go to `member` first, whoever leads. It answers them if it has
+    /// Sends reads to `member` first, even if it is not the leader. It serves them if it has
     /// [`follower_reads`](ClusterConfig::follower_reads).
     #[must_use]
     pub fn reading_at(self, member: Option<usize>) -> Self {
@@ -135,31 +135,32 @@ impl Group {
         self.reads_at
     }
 
-    /// The address from which a client asks, whatever its port, if that matters.
+    /// Returns the source address to bind, if one is required.
     pub fn from(&self) -> Option<IpAddr> {
-        self.from.map(|member| member.ip())
+        self.source.map(|member| member.ip())
     }
 
-    /// The same group, which has keys, or none: clients hold no key of members, but the hash says that there is one.
+    /// Sets whether the members authenticate each other. Clients do not hold that key, but the configuration
+    /// hash covers its presence.
     #[must_use]
     pub fn with_keys(mut self, config: &ClusterConfig, has_keys: bool) -> Self {
         self.origin.config_hash = auth::config_hash(config.config_hash(), has_keys);
         self
     }
 
-    /// The same group with another time after which a request is given up.
+    /// Sets the request timeout.
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// Addresses of the members, by index.
+    /// Returns the members' addresses, by index.
     pub fn members(&self) -> &[SocketAddr] {
         self.members.get()
     }
 
-    /// The members, except those that are known to be removed for good.
+    /// Returns the members that are not known to be removed.
     pub fn active(&self) -> ReplicaSet {
         ReplicaSet::all(self.members().len())
             .difference(ReplicaSet::from_mask(self.removed.load(Ordering::Relaxed)))
@@ -169,45 +170,45 @@ impl Group {
         self.removed.fetch_or(members.mask(), Ordering::Relaxed);
     }
 
-    /// Members that voted when the group began: the first ones.
+    /// Returns the number of initial voters, which have the lowest indexes.
     pub fn voters(&self) -> usize {
         self.voters
     }
 
-    /// Members that have moved are asked at their new addresses, by all clones of this group.
-    pub(crate) fn follow(&self, listed: &[SocketAddr], places: &Places) {
+    /// Updates the members' addresses for all clones, from the configuration and the log.
+    pub(crate) fn update_addresses(&self, configured: &[SocketAddr], addresses: &MemberAddresses) {
         let (file, log) = &mut *self.sources.lock().unwrap_or_else(PoisonError::into_inner);
-        listed.clone_into(file);
-        log.learn(places.iter());
-        self.members.change(&log.locate(file));
+        configured.clone_into(file);
+        log.merge(addresses.iter());
+        self.members.set(&log.resolve(file));
         self.mark_removed(log.removed());
     }
 
-    /// The same for what a member says of where the log has put them.
-    pub(crate) fn learn(&self, said: &[u8]) {
+    /// Merges the encoded address changes that a member has reported from its log.
+    pub(crate) fn merge_addresses(&self, encoded: &[u8]) {
         let (file, log) = &mut *self.sources.lock().unwrap_or_else(PoisonError::into_inner);
-        if Places::parse(said).is_some_and(|places| log.learn(places.iter())) {
-            self.members.change(&log.locate(file));
+        if MemberAddresses::parse(encoded).is_some_and(|addresses| log.merge(addresses.iter())) {
+            self.members.set(&log.resolve(file));
             self.mark_removed(log.removed());
         }
     }
 
-    /// When a request is given up.
+    /// Returns the request timeout.
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// When a request without an answer is sent again for the first time, unless the measured round trip is longer.
+    /// Returns the first retry interval. Sessions lengthen it if the measured round trip requires.
     pub fn retry(&self) -> Duration {
         self.retry
     }
 
-    /// Longest command.
+    /// Returns the maximum length of a command.
     pub fn command_bytes_max(&self) -> usize {
         self.command_bytes_max
     }
 
-    /// Longest command that travels in one datagram and takes one op.
+    /// Returns the maximum length of a command that fits one datagram and one op.
     pub fn part_bytes_max(&self) -> usize {
         message::part_bytes_max(self.payload_bytes_max)
     }
@@ -244,12 +245,12 @@ impl Group {
         self.encode(out, |out| out.extend_from_slice(payload));
     }
 
-    /// What a datagram holds; a short one passes every network.
-    pub(crate) fn payload_bytes(&self, short: bool) -> usize {
-        if short { self.payload_bytes_max.min(SHORT_BYTES) } else { self.payload_bytes_max }
+    /// Returns the maximum payload size, at the configured or the minimum MTU.
+    pub(crate) fn payload_bytes(&self, min_mtu: bool) -> usize {
+        if min_mtu { self.payload_bytes_max.min(MIN_MTU_PAYLOAD_BYTES) } else { self.payload_bytes_max }
     }
 
-    /// Writes a request's datagram into `out`. The command was checked.
+    /// Writes a request's datagram into `out`. The command must have passed [`Self::check`].
     pub fn encode_request(&self, request: &ClientRequest<'_>, out: &mut Vec<u8>) {
         self.prepare_request(request, out);
         self.key.seal(out, false);
@@ -272,23 +273,22 @@ impl Group {
         }
     }
 
-    /// Writes a status request's datagram into `out`: as long as a datagram may be, for so may the reply.
+    /// Writes a status request into `out`. It is padded to the maximum size, because the reply may not be longer.
     pub fn encode_status_request(&self, nonce: u64, out: &mut Vec<u8>) {
         let bytes = self.payload_bytes_max;
         self.encode(out, |out| message::encode_status_request(nonce, bytes, out));
     }
 
-    /// The same, no longer than what every network holds, for members that a long one does not reach. The reply may leave its
-    /// counters out.
+    /// Like [`Self::encode_status_request`], but pads only to the minimum MTU. The reply may then omit its counters.
     pub fn encode_short_status_request(&self, nonce: u64, out: &mut Vec<u8>) {
         let bytes = self.payload_bytes(true);
         self.encode(out, |out| message::encode_status_request(nonce, bytes, out));
     }
 
-    /// Writes the datagram that asks for a part of the state into `out`: as long as a datagram may be.
-    pub(crate) fn encode_get_copy(&self, question: GetCopy, out: &mut Vec<u8>) {
-        let question = GetCopy { bytes: self.payload_bytes_max, ..question };
-        self.encode(out, |out| question.encode(out));
+    /// Writes a request for a snapshot chunk into `out`, padded to the maximum size.
+    pub(crate) fn encode_snapshot_request(&self, request: SnapshotRequest, out: &mut Vec<u8>) {
+        let request = SnapshotRequest { bytes: self.payload_bytes_max, ..request };
+        self.encode(out, |out| request.encode(out));
     }
 
     /// Decrypts a received datagram in place, if the client key encrypts. The result is empty if the datagram is not authentic.
@@ -301,18 +301,19 @@ impl Group {
         if self.key.open(datagram, true) { datagram } else { &[] }
     }
 
-    /// The application's part of a [decrypted](Self::decrypt) datagram of this group; `None` for anything else.
+    /// Parses the payload of a [decrypted](Self::decrypt) datagram. Returns `None` if it is malformed or
+    /// belongs to another group.
     pub fn parse<'a>(&self, datagram: &'a [u8]) -> Option<Packet<'a>> {
-        self.parse_whole(datagram).map(|(_, packet)| packet)
+        self.parse_with_header(datagram).map(|(_, packet)| packet)
     }
 
-    /// The same with its header.
-    pub(crate) fn parse_whole<'a>(&self, datagram: &'a [u8]) -> Option<(&'a Header, Packet<'a>)> {
+    /// Like [`Self::parse`], but also returns the header.
+    pub(crate) fn parse_with_header<'a>(&self, datagram: &'a [u8]) -> Option<(&'a Header, Packet<'a>)> {
         let (header, payload) = wire::parse(datagram).ok()?;
         if self.is_own(header) { Some((header, Packet::parse(payload).ok()?)) } else { None }
     }
 
-    /// The member that a datagram of this group names as its sender. Headers are neither encrypted nor verified here.
+    /// Returns the sender that a datagram of this group claims, without verifying it.
     pub(crate) fn claimed_sender(&self, datagram: &[u8]) -> Option<electrode::types::ReplicaId> {
         wire::parse(datagram).ok().filter(|(header, _)| self.is_own(header))?.0.sender()
     }
@@ -321,7 +322,7 @@ impl Group {
         header.group.get() == self.origin.group && header.config_hash.get() == self.origin.config_hash
     }
 
-    /// The client reply in a datagram of this group.
+    /// Like [`Self::parse`], but accepts only a client reply.
     pub fn parse_reply<'a>(&self, datagram: &'a [u8]) -> Option<ClientReply<'a>> {
         match self.parse(datagram)? {
             Packet::Reply(reply) => Some(reply),

@@ -25,14 +25,14 @@ impl<C> Session<C> {
             false if is_evicted => (RequestError::SessionLost, "the session is unknown"),
             false => (RequestError::Refused, "it cannot decode the request"),
         };
-        self.turn_down(reply.attempt, reason);
+        self.record_refusal(reply.attempt, reason);
         self.is_forgotten |= is_evicted && !self.is_read();
 
         let is_confirmed = reply.result == Cancellation::CONFIRMED;
         if let Some(cancelling) =
             self.cancelling.take_if(|_| is_confirmed || reply.attempt == Cancellation::ATTEMPT)
         {
-            return match self.copies.is_open() {
+            return match self.copies.has_outstanding() {
                 // The leader's release cannot cancel, so the session retries the write.
                 true if !is_confirmed => Step::Wait(self.resend_at()),
                 true if is_evicted => {
@@ -44,7 +44,7 @@ impl<C> Session<C> {
         }
         if self.is_read() || self.is_kept {
             // A ticket stays valid for a retry, and its caller treats the outcome as unknown. Another leader may know the session.
-            let waits = is_evicted || !self.is_read() && self.copies.is_open();
+            let waits = is_evicted || !self.is_read() && self.copies.has_outstanding();
             return if waits { Step::Wait(self.resend_at()) } else { self.conclude(group, refusal, now) };
         }
         if self.copies.is_settled() {
@@ -62,7 +62,7 @@ impl<C> Session<C> {
     fn conclude(&mut self, group: &Group, refusal: RequestError, now: Instant) -> Step {
         self.cancelling = None;
         if refusal == RequestError::SessionLost {
-            return self.begin_again(group, now);
+            return self.resend_in_new_session(group, now);
         }
         self.end();
         Step::Failed(refusal)

@@ -1,8 +1,10 @@
-use super::cutting::SHORT_FOR;
+//! Tests of a session's retries, redirects and outcomes.
+
+use super::cutting::MIN_MTU_REQUESTS;
 use super::*;
 use crate::config::ClusterConfig;
 use crate::wire::message::{ClientReply, ReplyStatus};
-use crate::wire::message::{Have, Part};
+use crate::wire::message::{Fragment, FragmentAck};
 use electrode::abi::HEADER_BYTES;
 use electrode::types::{ReplicaId, View};
 use std::net::SocketAddr;
@@ -20,7 +22,6 @@ fn group() -> Group {
     Group::new(&config)
 }
 
-/// The one datagram that is to be sent.
 fn attempt(datagram: &[u8]) -> u16 {
     match Packet::parse(&datagram[HEADER_BYTES..]) {
         Ok(Packet::Request(request)) => request.attempt,
@@ -28,8 +29,8 @@ fn attempt(datagram: &[u8]) -> u16 {
     }
 }
 
-/// The copy that would be sent now, as the first one was.
-fn as_first(session: &Session) -> Vec<u8> {
+/// Returns the current datagram with its attempt number reset to 1.
+fn as_first_attempt(session: &Session) -> Vec<u8> {
     let mut copy = packet(session).to_vec();
     ClientRequest::set_attempt(&mut copy[HEADER_BYTES..], 1);
     copy
@@ -42,14 +43,14 @@ fn packet(session: &Session) -> &[u8] {
     first
 }
 
-fn begun(group: &Group) -> (Session, Instant) {
+fn start_write(group: &Group) -> (Session, Instant) {
     let mut session = Session::<()>::new(0);
     let now = Instant::now();
-    session.begin_as(group, Verb::Write, b"command", now);
+    session.begin_as(group, RequestKind::Write, b"command", now);
     (session, now)
 }
 
-fn answer(session: &Session, request: u64, status: ReplyStatus, leader: u8) -> ClientReply<'static> {
+fn reply_to(session: &Session, request: u64, status: ReplyStatus, leader: u8) -> ClientReply<'static> {
     ClientReply {
         status,
         leader: ReplicaId(leader),
@@ -62,40 +63,40 @@ fn answer(session: &Session, request: u64, status: ReplyStatus, leader: u8) -> C
 }
 
 #[test]
-fn a_busy_near_leader_does_not_make_the_command_cross_the_network() {
-    let (group, mut session) = (group(), Session::<()>::new(0).beside(0));
-    session.begin_as(&group, Verb::Write, &[7; 100_000], Instant::now());
-    assert!(session.bytes() > 100_000, "it leaves at once");
+fn busy_local_leader_does_not_cause_network_upload() {
+    let (group, mut session) = (group(), Session::<()>::new(0).with_local_member(0));
+    session.begin_as(&group, RequestKind::Write, &[7; 100_000], Instant::now());
+    assert!(session.bytes() > 100_000, "the whole command is sent at once");
     for target in [0, 1, 1, 2] {
         assert_eq!(session.on_time(&group, session.resend_at()), Step::Send);
         assert!(session.target() == target && session.bytes() < 200);
     }
     // That member has become the leader.
-    let have = Packet::Have(Have { client: session.id(), request: 1, have: 0 });
-    assert_eq!(session.on_packet(&group, &have, session.started()), Step::Send);
+    let ack = Packet::Have(FragmentAck { client: session.id(), request: 1, have: 0 });
+    assert_eq!(session.on_packet(&group, &ack, session.started()), Step::Send);
     assert!(session.packets().count() > 1 && session.packets().all(|packet| packet.len() < 1500));
 }
 
 #[test]
-fn a_late_response_turns_the_session_back_to_the_leader() {
+fn late_response_restores_target() {
     let group = group();
-    let (mut session, now) = begun(&group);
+    let (mut session, now) = start_write(&group);
     while session.target() == 0 {
         session.on_time(&group, session.resend_at());
     }
-    assert_eq!(session.on_reply(&group, &answer(&session, 1, ReplyStatus::Ok, 0), now), Step::Done);
+    assert_eq!(session.on_reply(&group, &reply_to(&session, 1, ReplyStatus::Ok, 0), now), Step::Done);
     assert_eq!(session.target(), 0);
 }
 
 #[test]
-fn a_lost_request_is_repeated_after_the_measured_round_trip() {
+fn lost_request_is_repeated_after_measured_rtt() {
     let (group, ms) = (group(), Duration::from_millis);
     for (round_trip, probe) in [(ms(0), RETRY / 16), (ms(10), ms(30)), (ms(50), RETRY)] {
-        let (mut session, start) = begun(&group);
+        let (mut session, start) = start_write(&group);
         assert_eq!(session.resend_at(), start + RETRY, "nothing is measured yet");
         let now = start + round_trip;
-        assert_eq!(session.on_reply(&group, &answer(&session, 1, ReplyStatus::Ok, 0), now), Step::Done);
-        session.begin_as(&group, Verb::Write, b"command", now);
+        assert_eq!(session.on_reply(&group, &reply_to(&session, 1, ReplyStatus::Ok, 0), now), Step::Done);
+        session.begin_as(&group, RequestKind::Write, b"command", now);
         assert_eq!(session.on_time(&group, now), Step::Wait(now + probe));
         while session.resend_at() <= now + RETRY {
             assert_eq!(session.on_time(&group, session.resend_at()), Step::Send);
@@ -106,9 +107,9 @@ fn a_lost_request_is_repeated_after_the_measured_round_trip() {
 }
 
 #[test]
-fn a_request_travels_under_the_groups_header() {
+fn request_carries_group_header() {
     let group = group();
-    let (session, _) = begun(&group);
+    let (session, _) = start_write(&group);
     match group.parse(packet(&session)) {
         Some(Packet::Request(request)) => {
             assert_eq!(
@@ -118,7 +119,7 @@ fn a_request_travels_under_the_groups_header() {
         }
         other => panic!("{other:?}"),
     }
-    // Another group, or the same with another configuration, does not understand it.
+    // A different group ID or configuration rejects the datagram.
     for change in [|c: &mut ClusterConfig| c.group = 8, |c: &mut ClusterConfig| c.log_slots = 64] {
         let mut config = ClusterConfig::new(9, group.members().to_vec());
         change(&mut config);
@@ -127,25 +128,25 @@ fn a_request_travels_under_the_groups_header() {
 }
 
 #[test]
-fn only_the_answer_to_this_request_of_this_session_counts() {
+fn unrelated_replies_are_ignored() {
     let group = group();
-    let (mut session, now) = begun(&group);
-    let good = answer(&session, 1, ReplyStatus::Ok, 0);
-    for stranger in [ClientReply { client: good.client ^ 1, ..good }, ClientReply { request: 2, ..good }] {
-        assert_eq!(session.on_reply(&group, &stranger, now), Step::Wait(now + RETRY));
+    let (mut session, now) = start_write(&group);
+    let good = reply_to(&session, 1, ReplyStatus::Ok, 0);
+    for unrelated in [ClientReply { client: good.client ^ 1, ..good }, ClientReply { request: 2, ..good }] {
+        assert_eq!(session.on_reply(&group, &unrelated, now), Step::Wait(now + RETRY));
     }
     assert_eq!(session.on_reply(&group, &good, now), Step::Done);
-    // A duplicate is no answer to the next request.
+    // A duplicate reply does not complete the next request.
     assert!(matches!(session.on_reply(&group, &good, now), Step::Wait(_)));
-    session.begin_as(&group, Verb::Write, b"next", now);
+    session.begin_as(&group, RequestKind::Write, b"next", now);
     assert!(matches!(session.on_reply(&group, &good, now), Step::Wait(_)));
-    assert_eq!(session.on_reply(&group, &answer(&session, 2, ReplyStatus::Ok, 0), now), Step::Done);
+    assert_eq!(session.on_reply(&group, &reply_to(&session, 2, ReplyStatus::Ok, 0), now), Step::Done);
 }
 
 #[test]
-fn copies_differ_in_their_attempt_alone_and_pauses_grow() {
+fn retries_back_off_and_differ_only_in_attempt() {
     let group = group();
-    let (mut session, start) = begun(&group);
+    let (mut session, start) = start_write(&group);
     let first = packet(&session).to_vec();
     assert_eq!(attempt(&first), 1);
     let mut sent_at = vec![];
@@ -159,7 +160,7 @@ fn copies_differ_in_their_attempt_alone_and_pauses_grow() {
             Step::Send => {
                 sent_at.push((now - start).as_millis());
                 assert_eq!(attempt(packet(&session)), sent_at.len() as u16 + 1);
-                assert_eq!(as_first(&session), first);
+                assert_eq!(as_first_attempt(&session), first);
             }
             Step::Failed(error) => break error,
             Step::Done => panic!("nobody answered"),
@@ -170,8 +171,8 @@ fn copies_differ_in_their_attempt_alone_and_pauses_grow() {
     assert_eq!(error, RequestError::Unknown { waited_ms: 1000, sends: 5 });
 }
 
-/// To whom a request goes, the first time and while nobody answers.
-fn targets_in_silence(group: &Group, mut session: Session, start: Instant) -> Vec<usize> {
+/// Returns the target of each attempt when no member responds.
+fn targets_without_response(group: &Group, mut session: Session, start: Instant) -> Vec<usize> {
     let mut targets = vec![session.target()];
     for ms in [100, 200, 400, 800] {
         assert_eq!(session.on_time(group, start + Duration::from_millis(ms)), Step::Send);
@@ -181,62 +182,62 @@ fn targets_in_silence(group: &Group, mut session: Session, start: Instant) -> Ve
 }
 
 #[test]
-fn silence_makes_it_try_the_others() {
+fn timeouts_rotate_through_members() {
     let group = group();
-    let (session, start) = begun(&group);
-    assert_eq!(targets_in_silence(&group, session, start), [0, 0, 1, 1, 2]);
+    let (session, start) = start_write(&group);
+    assert_eq!(targets_without_response(&group, session, start), [0, 0, 1, 1, 2]);
 }
 
 #[test]
-fn a_hint_is_followed_at_once_but_not_in_circles() {
+fn redirects_are_immediate_but_limited() {
     let group = group();
-    let (mut session, now) = begun(&group);
-    assert_eq!(session.on_reply(&group, &answer(&session, 1, ReplyStatus::NotLeader, 2), now), Step::Send);
+    let (mut session, now) = start_write(&group);
+    assert_eq!(session.on_reply(&group, &reply_to(&session, 1, ReplyStatus::NotLeader, 2), now), Step::Send);
     assert_eq!(session.target(), 2);
     let mut sends = 1;
     for i in 0..20 {
-        let step = session.on_reply(&group, &answer(&session, 1, ReplyStatus::NotLeader, i % 2), now);
+        let step = session.on_reply(&group, &reply_to(&session, 1, ReplyStatus::NotLeader, i % 2), now);
         sends += usize::from(step == Step::Send);
     }
     assert_eq!(sends, 3, "as many redirections as members");
-    // The leader of a new view is no part of a circle.
-    let news = ClientReply { view: View(1), ..answer(&session, 1, ReplyStatus::NotLeader, 2) };
-    assert_eq!((session.on_reply(&group, &news, now), session.target()), (Step::Send, 2));
-    // The next copy goes out with the timer, and a good answer still counts.
+    // A newer view resets the redirect limit.
+    let newer_view = ClientReply { view: View(1), ..reply_to(&session, 1, ReplyStatus::NotLeader, 2) };
+    assert_eq!((session.on_reply(&group, &newer_view, now), session.target()), (Step::Send, 2));
+    // The timer sends the next attempt, which can still succeed.
     assert!(matches!(session.on_time(&group, now + RETRY * 2), Step::Send));
-    assert_eq!(session.on_reply(&group, &answer(&session, 1, ReplyStatus::Ok, 1), now), Step::Done);
+    assert_eq!(session.on_reply(&group, &reply_to(&session, 1, ReplyStatus::Ok, 1), now), Step::Done);
 }
 
-/// Somebody else found the leader meanwhile, and the next request was to go there.
+/// Another session has already set the target, but this request has not been sent there.
 #[test]
-fn a_hint_is_followed_also_if_it_is_no_news() {
+fn redirect_to_untried_target_is_followed() {
     let group = group();
-    let (mut session, now) = begun(&group);
+    let (mut session, now) = start_write(&group);
     session.set_target(2);
-    assert_eq!(session.on_reply(&group, &answer(&session, 1, ReplyStatus::NotLeader, 2), now), Step::Send);
-    let step = session.on_reply(&group, &answer(&session, 1, ReplyStatus::NotLeader, 2), now);
-    assert!(matches!(step, Step::Wait(_)), "it was asked");
+    assert_eq!(session.on_reply(&group, &reply_to(&session, 1, ReplyStatus::NotLeader, 2), now), Step::Send);
+    let step = session.on_reply(&group, &reply_to(&session, 1, ReplyStatus::NotLeader, 2), now);
+    assert!(matches!(step, Step::Wait(_)), "the request was already sent there");
 }
 
 #[test]
-fn a_hint_to_nobody_is_ignored() {
+fn redirect_to_unknown_member_is_ignored() {
     let group = group();
-    let (mut session, now) = begun(&group);
+    let (mut session, now) = start_write(&group);
     for leader in [3, 255] {
-        let step = session.on_reply(&group, &answer(&session, 1, ReplyStatus::NotLeader, leader), now);
+        let step = session.on_reply(&group, &reply_to(&session, 1, ReplyStatus::NotLeader, leader), now);
         assert!(matches!(step, Step::Wait(_)));
         assert_eq!(session.target(), 0);
     }
 }
 
-/// Runs until it fails; every send is answered with `status`, except those whose number `silent` holds.
-fn give_up(status: ReplyStatus, silent: &[u32]) -> (Session, RequestError) {
+/// Runs a write until it fails, and replies with `status` to every attempt that is not lost.
+fn run_until_failure(status: ReplyStatus, lost: &[u32]) -> (Session, RequestError) {
     let group = group();
-    let (mut session, mut now) = begun(&group);
+    let (mut session, mut now) = start_write(&group);
     loop {
-        if !silent.contains(&session.sends()) {
-            let reply = answer(&session, 1, status, session.target() as u8);
-            // Twice: the network may double a reply.
+        if !lost.contains(&session.sends()) {
+            let reply = reply_to(&session, 1, status, session.target() as u8);
+            // The network may duplicate a reply.
             session.on_reply(&group, &reply, now);
             session.on_reply(&group, &reply, now);
         }
@@ -252,26 +253,26 @@ fn give_up(status: ReplyStatus, silent: &[u32]) -> (Session, RequestError) {
 }
 
 #[test]
-fn refusals_prove_nothing_about_copies_that_crossed_the_network() {
+fn remote_refusals_leave_outcome_unknown() {
     for status in [ReplyStatus::TryAgain, ReplyStatus::NotLeader] {
-        let (_, error) = give_up(status, &[]);
+        let (_, error) = run_until_failure(status, &[]);
         assert!(matches!(error, RequestError::Unknown { .. }), "{error}");
     }
 }
 
 #[test]
-fn a_doubled_refusal_says_nothing_of_the_next_copy() {
+fn duplicate_refusal_does_not_cover_next_attempt() {
     let group = group();
-    let (mut session, start) = begun(&group);
-    let refusal = answer(&session, 1, ReplyStatus::NotLeader, 1);
+    let (mut session, start) = start_write(&group);
+    let refusal = reply_to(&session, 1, ReplyStatus::NotLeader, 1);
     assert_eq!(session.on_reply(&group, &refusal, start), Step::Send);
-    // Member 1 takes the second copy and dies, and the first member's answer comes once more.
+    // Member 1 accepts the second attempt and crashes, and member 0's refusal is duplicated.
     session.on_reply(&group, &refusal, start);
     let error = loop {
         match session.on_time(&group, session.resend_at()) {
             Step::Failed(error) => break error,
             Step::Send => {
-                let refusal = answer(&session, 1, ReplyStatus::TryAgain, 0);
+                let refusal = reply_to(&session, 1, ReplyStatus::TryAgain, 0);
                 session.on_reply(&group, &refusal, session.resend_at());
             }
             _ => {}
@@ -280,14 +281,14 @@ fn a_doubled_refusal_says_nothing_of_the_next_copy() {
     assert!(matches!(error, RequestError::Unknown { .. }), "{error}");
 }
 
-/// It may wait for a leader that nobody else waits for.
+/// The member may be the only one that has no leader.
 #[test]
-fn a_member_that_only_turns_down_is_left() {
+fn repeated_refusals_change_target() {
     let group = group();
-    let (mut session, start) = begun(&group);
+    let (mut session, start) = start_write(&group);
     let mut targets = vec![session.target()];
     loop {
-        let refusal = answer(&session, 1, ReplyStatus::TryAgain, 0);
+        let refusal = reply_to(&session, 1, ReplyStatus::TryAgain, 0);
         session.on_reply(&group, &refusal, start);
         match session.on_time(&group, session.resend_at()) {
             Step::Send => targets.push(session.target()),
@@ -300,13 +301,13 @@ fn a_member_that_only_turns_down_is_left() {
 }
 
 #[test]
-fn the_last_local_copy_is_given_time_to_be_settled() {
+fn last_local_attempt_has_time_to_be_refused() {
     let (group, start) = (group().with_timeout(4 * RETRY + RETRY / 2), Instant::now());
-    let mut session = Session::<()>::new(0).beside(0);
-    session.begin_as(&group, Verb::Write, b"command", start);
+    let mut session = Session::<()>::new(0).with_local_member(0);
+    session.begin_as(&group, RequestKind::Write, b"command", start);
     let mut last_sent = start;
     loop {
-        let refusal = answer(&session, 1, ReplyStatus::TryAgain, 0);
+        let refusal = reply_to(&session, 1, ReplyStatus::TryAgain, 0);
         session.on_reply(&group, &refusal, session.resend_at());
         let now = session.resend_at();
         match session.on_time(&group, now) {
@@ -322,51 +323,51 @@ fn the_last_local_copy_is_given_time_to_be_settled() {
 }
 
 #[test]
-fn a_request_of_unknown_fate_ends_the_session() {
-    let (mut session, _) = give_up(ReplyStatus::TryAgain, &[1]);
+fn unknown_outcome_renews_session() {
+    let (mut session, _) = run_until_failure(ReplyStatus::TryAgain, &[1]);
     let old = session.id();
     assert!(!session.is_busy());
     let group = group();
-    session.begin_as(&group, Verb::Write, b"x", Instant::now());
+    session.begin_as(&group, RequestKind::Write, b"x", Instant::now());
     assert_eq!(session.id(), old);
     let Some(Packet::Request(request)) = group.parse(packet(&session)) else { panic!("a request") };
     assert_eq!((request.client, request.request), (old, 1), "a new session counts from 1");
 }
 
-/// The group does not know the session: because it never had a write of it, or has forgotten it.
+/// The group has evicted the session, or has never applied one of its writes.
 #[test]
-fn a_request_of_a_session_that_is_not_known_goes_out_in_a_new_one() {
+fn evicted_session_resends_under_new_id() {
     let group = group();
-    let (mut session, now) = begun(&group);
-    let done = answer(&session, 1, ReplyStatus::Ok, 0);
+    let (mut session, now) = start_write(&group);
+    let done = reply_to(&session, 1, ReplyStatus::Ok, 0);
     assert_eq!(session.on_reply(&group, &done, now), Step::Done);
-    session.begin_as(&group, Verb::Write, b"x", now);
+    session.begin_as(&group, RequestKind::Write, b"x", now);
     let old = session.id();
-    let unknown = answer(&session, 2, ReplyStatus::SessionUnknown, 0);
+    let unknown = reply_to(&session, 2, ReplyStatus::SessionUnknown, 0);
     assert_eq!(session.on_reply(&group, &unknown, now), Step::Send);
     assert_eq!(group.parse(packet(&session)), Some(Packet::Part(Cancellation::request(old, 2))));
     let confirmed = |reply| ClientReply { result: Cancellation::CONFIRMED, ..reply };
     assert_eq!(
         session.on_reply(&group, &confirmed(unknown), now),
         Step::Send,
-        "its only copy was turned down"
+        "the only attempt was refused"
     );
     let Some(Packet::Request(request)) = group.parse(packet(&session)) else { panic!("a request") };
     assert_eq!((request.client, request.request, request.command), (session.id(), 1, &b"x"[..]));
     assert_ne!(session.id(), old);
 
-    // With another copy on its way nobody knows: that one may have been applied before the session was forgotten.
-    let done = answer(&session, 1, ReplyStatus::Ok, 0);
+    // With another attempt outstanding, the write may have been applied before the eviction.
+    let done = reply_to(&session, 1, ReplyStatus::Ok, 0);
     assert_eq!(session.on_reply(&group, &done, now), Step::Done);
-    session.begin_as(&group, Verb::Write, b"y", now);
+    session.begin_as(&group, RequestKind::Write, b"y", now);
     assert_eq!(session.on_time(&group, now + RETRY), Step::Send);
-    let unknown = answer(&session, 2, ReplyStatus::SessionUnknown, 0);
+    let unknown = reply_to(&session, 2, ReplyStatus::SessionUnknown, 0);
     assert_eq!(session.on_reply(&group, &unknown, now), Step::Send);
     assert_eq!(session.on_reply(&group, &confirmed(unknown), now), Step::Failed(RequestError::SessionLost));
 }
 
 #[test]
-fn a_command_that_the_group_does_not_take_is_refused_before_it_is_sent() {
+fn oversized_command_is_rejected() {
     let group = group();
     let max = group.command_bytes_max();
     assert!(group.check(&vec![0; max]).is_ok());
@@ -383,9 +384,9 @@ fn ids_are_not_reused() {
 }
 
 #[test]
-fn hostile_datagrams_are_no_replies() {
+fn malformed_datagrams_are_rejected() {
     let group = group();
-    let (session, _) = begun(&group);
+    let (session, _) = start_write(&group);
     for cut in 0..packet(&session).len() {
         assert_eq!(group.parse(&packet(&session)[..cut]), None);
     }
@@ -393,59 +394,63 @@ fn hostile_datagrams_are_no_replies() {
 }
 
 #[test]
-fn reads_are_counted_apart_and_never_in_doubt() {
+fn reads_are_numbered_separately_and_keep_session() {
     let group = group();
     let mut session = Session::<()>::new(0);
     let start = Instant::now();
     let id = session.id();
-    for (verb, number) in [(Verb::Write, 1), (Verb::Read, READ | 1), (Verb::Read, READ | 2), (Verb::Write, 2)]
-    {
+    for (verb, number) in [
+        (RequestKind::Write, 1),
+        (RequestKind::Read, READ | 1),
+        (RequestKind::Read, READ | 2),
+        (RequestKind::Write, 2),
+    ] {
         session.begin_as(&group, verb, b"command", start);
         let Some(Packet::Request(request)) = group.parse(packet(&session)) else { panic!() };
         assert_eq!(request.request, number);
         assert_eq!(
-            session.on_reply(&group, &answer(&session, number, ReplyStatus::Ok, 0), start),
+            session.on_reply(&group, &reply_to(&session, number, ReplyStatus::Ok, 0), start),
             Step::Done
         );
     }
-    // No answer, or none that helps: nothing was applied, and the session goes on.
+    // A read that times out has no effect, so the session keeps its ID.
     let late = start + TIMEOUT;
     for (number, is_answered) in [(READ | 3, false), (READ | 4, true)] {
-        session.begin_as(&group, Verb::Read, b"command", start);
-        let unknown = answer(&session, number, ReplyStatus::SessionUnknown, 0);
+        session.begin_as(&group, RequestKind::Read, b"command", start);
+        let unknown = reply_to(&session, number, ReplyStatus::SessionUnknown, 0);
         if is_answered {
             assert!(matches!(session.on_reply(&group, &unknown, start), Step::Wait(_)));
         }
         assert!(matches!(session.on_time(&group, late), Step::Failed(RequestError::TryAgain { .. })));
         assert_eq!(session.id(), id);
     }
-    session.begin_as(&group, Verb::Write, b"command", late);
+    session.begin_as(&group, RequestKind::Write, b"command", late);
     let Some(Packet::Request(request)) = group.parse(packet(&session)) else { panic!() };
     assert_eq!((request.client, request.request), (id, 3));
-    // A write without an answer is in doubt, and the session ends.
+    // A write that times out has an unknown outcome, so the session takes a new ID.
     assert!(matches!(session.on_time(&group, late + TIMEOUT), Step::Failed(RequestError::Unknown { .. })));
     assert_ne!(session.id(), id);
 }
 
-/// A timeout too short for a second copy: the next request is for somebody else.
+/// The timeout is too short for a second attempt.
 #[test]
-fn whoever_gives_up_in_silence_asks_another_member_next() {
+fn request_timeout_changes_target() {
     let group = group().with_timeout(RETRY / 2);
-    let (mut session, now) = begun(&group);
+    let (mut session, now) = start_write(&group);
     for target in [1, 2, 0] {
         assert!(matches!(session.on_time(&group, now + RETRY), Step::Failed(RequestError::Unknown { .. })));
         assert_eq!(session.target(), target);
-        session.begin_as(&group, Verb::Write, b"command", now);
+        session.begin_as(&group, RequestKind::Write, b"command", now);
     }
 }
 
-/// One leader cannot read a command that another one may have taken.
+/// One leader cannot decode a command that another may have accepted.
 #[test]
-fn a_refusal_of_one_copy_does_not_speak_for_another() {
+fn refusal_covers_only_its_attempt() {
     let group = group();
-    let (mut session, now) = begun(&group);
+    let (mut session, now) = start_write(&group);
     assert_eq!(session.on_time(&group, now + RETRY), Step::Send);
-    let refusal = answer(&session, 1, ReplyStatus::BadRequest, 0);
+    let refusal = reply_to(&session, 1, ReplyStatus::BadRequest, 0);
     // The leader's release refuses cancellations too.
     let unsupported = ClientReply { attempt: Cancellation::ATTEMPT, ..refusal };
     assert_eq!(session.on_reply(&group, &refusal, now + RETRY), Step::Send);
@@ -454,15 +459,15 @@ fn a_refusal_of_one_copy_does_not_speak_for_another() {
     assert_eq!(session.on_reply(&group, &unsupported, now + RETRY), Step::Failed(RequestError::Refused));
 }
 
-/// Nobody may begin a caller's session anew: an earlier life may have had it applied.
+/// A ticket's session must keep its ID, because the write may have been applied before the caller restarted.
 #[test]
-fn a_ticket_that_is_forgotten_is_asked_for_until_the_end() {
+fn evicted_ticket_retries_until_timeout() {
     let group = group();
     let mut session = Session::<()>::of_ticket(Ticket { session: 7, number: 3 });
     let start = Instant::now();
-    session.begin_as(&group, Verb::Write, b"command", start);
+    session.begin_as(&group, RequestKind::Write, b"command", start);
     loop {
-        let unknown = answer(&session, 3, ReplyStatus::SessionUnknown, 0);
+        let unknown = reply_to(&session, 3, ReplyStatus::SessionUnknown, 0);
         assert!(matches!(session.on_reply(&group, &unknown, session.resend_at()), Step::Wait(_)));
         assert_eq!(session.id(), 7);
         match session.on_time(&group, session.resend_at()) {
@@ -473,61 +478,62 @@ fn a_ticket_that_is_forgotten_is_asked_for_until_the_end() {
     }
 }
 
-/// A network that does not hold a long datagram may lose it without a word.
+/// The path may silently drop long datagrams.
 #[test]
-fn what_nobody_answers_travels_in_short_datagrams_for_a_while() {
+fn timeouts_fall_back_to_minimum_mtu_temporarily() {
     let group = group();
     let mut session = Session::<()>::new(0);
     let mut now = Instant::now();
     let command = vec![7; group.part_bytes_max()];
     let longest = |session: &Session| session.packets().map(<[u8]>::len).max().unwrap();
     let short = HEADER_BYTES + group.payload_bytes(true);
-    session.begin_as(&group, Verb::Write, &command, now);
+    session.begin_as(&group, RequestKind::Write, &command, now);
     assert!(longest(&session) > short);
     while longest(&session) > short {
         now = session.resend_at();
-        assert!(!matches!(session.on_time(&group, now), Step::Failed(_)), "never tried");
+        assert!(!matches!(session.on_time(&group, now), Step::Failed(_)), "no fallback before the timeout");
     }
-    let have = Have { client: session.id(), request: session.request(), have: 0 };
-    assert_eq!(session.on_packet(&group, &Packet::Have(have), now), Step::Send);
-    assert!(session.packets().count() > 1 && longest(&session) <= short, "all of it");
+    let ack = FragmentAck { client: session.id(), request: session.request(), have: 0 };
+    assert_eq!(session.on_packet(&group, &Packet::Have(ack), now), Step::Send);
+    assert!(session.packets().count() > 1 && longest(&session) <= short, "every fragment is short");
     let number = 1
-        + (0..SHORT_FOR + 1)
+        + (0..MIN_MTU_REQUESTS + 1)
             .take_while(|number| {
                 let request = u64::from(*number) + 1;
                 assert_eq!(
-                    session.on_reply(&group, &answer(&session, request, ReplyStatus::Ok, 0), now),
+                    session.on_reply(&group, &reply_to(&session, request, ReplyStatus::Ok, 0), now),
                     Step::Done
                 );
-                session.begin_as(&group, Verb::Write, &command, now);
+                session.begin_as(&group, RequestKind::Write, &command, now);
                 longest(&session) <= short
             })
             .count() as u32;
-    assert_eq!(number, SHORT_FOR);
+    assert_eq!(number, MIN_MTU_REQUESTS);
 }
 
 #[test]
-fn parts_of_which_only_the_last_arrives_become_short() {
+fn lost_long_fragments_fall_back_to_minimum_mtu() {
     let (group, mut session, mut now) = (group(), Session::<()>::new(0), Instant::now());
-    session.begin_as(&group, Verb::Write, &[7; 3000], now);
+    session.begin_as(&group, RequestKind::Write, &[7; 3000], now);
     while session.packets().any(|packet| packet.len() > HEADER_BYTES + group.payload_bytes(true)) {
-        let have = crate::wire::message::Have { client: session.id(), request: session.request(), have: 0 };
-        assert!(matches!(session.on_packet(&group, &Packet::Have(have), now), Step::Wait(_)));
+        let ack =
+            crate::wire::message::FragmentAck { client: session.id(), request: session.request(), have: 0 };
+        assert!(matches!(session.on_packet(&group, &Packet::Have(ack), now), Step::Wait(_)));
         now = session.resend_at();
-        assert_eq!(session.on_time(&group, now), Step::Send, "never tried");
-        assert_eq!(session.on_packet(&group, &Packet::Have(have), now), Step::Send, "the probe's ack");
+        assert_eq!(session.on_time(&group, now), Step::Send, "no fallback before the timeout");
+        assert_eq!(session.on_packet(&group, &Packet::Have(ack), now), Step::Send, "the probe's ack");
     }
 }
 
 #[test]
-fn a_read_elsewhere_does_not_make_the_leader_forgotten() {
+fn follower_read_preserves_known_leader() {
     let (group, now) = (group().reading_at(Some(2)), Instant::now());
     let mut session = Session::<()>::new(0);
     for (status, leader) in [(ReplyStatus::Ok, 0), (ReplyStatus::NotLeader, 1)] {
-        session.begin_as(&group, Verb::Read, b"query", now);
+        session.begin_as(&group, RequestKind::Read, b"query", now);
         assert_eq!(session.target(), 2);
         for status in [status, ReplyStatus::Ok] {
-            session.on_reply(&group, &answer(&session, session.request(), status, leader), now);
+            session.on_reply(&group, &reply_to(&session, session.request(), status, leader), now);
         }
         assert_eq!(session.target(), usize::from(leader));
     }
@@ -536,15 +542,15 @@ fn a_read_elsewhere_does_not_make_the_leader_forgotten() {
 #[test]
 fn plaintext_for_the_local_member_never_goes_to_another() {
     let (group, now) = (group(), Instant::now());
-    group.hold(&electrode::auth::Key::new(1, [1; 16]).unwrap().with_encryption());
+    group.set_key(&electrode::auth::Key::new(1, [1; 16]).unwrap().with_encryption());
     let has_plaintext = |session: &Session| session.packets().any(|packet| packet.ends_with(&[7; 16]));
     for bytes in [16, 4000, 40_000] {
-        let mut session = Session::<()>::new(0).beside(0);
-        session.begin_as(&group, Verb::Write, &vec![7; bytes], now);
+        let mut session = Session::<()>::new(0).with_local_member(0);
+        session.begin_as(&group, RequestKind::Write, &vec![7; bytes], now);
         assert!(has_plaintext(&session));
         session.set_target(1);
         assert!(!has_plaintext(&session));
-        assert!(session.ask_now(&group, 1, now) && !has_plaintext(&session));
+        assert!(session.redirect(&group, 1, now) && !has_plaintext(&session));
         let mut reflected = session.packets().next().unwrap().to_vec();
         assert!(group.decrypt(&mut reflected).is_empty());
     }

@@ -36,13 +36,13 @@ impl ResponseTime {
         self.recent_ns.into_iter().fold(u64::MAX, u64::min)
     }
 
-    /// When to repeat a request to the same member, if that is sooner than the configured retry.
+    /// Returns when to repeat a request to the same member, if that is sooner than the configured retry.
     pub fn probe(&self, group: &Group) -> Option<Duration> {
         let timeout = Duration::from_nanos(self.rtt.timeout_ns()?);
         (timeout < group.retry()).then(|| timeout.max(group.retry() / PROBE_DIVISOR))
     }
 
-    /// The first retry interval.
+    /// Returns the first retry interval.
     pub fn retry(&self, group: &Group) -> Duration {
         let shortest = self.shortest_ns();
         let timeout = self.rtt.timeout_ns().unwrap_or(0).max(shortest.saturating_add(shortest / 2));

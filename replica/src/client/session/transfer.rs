@@ -1,11 +1,11 @@
-//! How the transfer of a large command or result drives the session.
+//! Drives the upload of a large command and the download of a large result.
 
 use std::time::Instant;
 
 use super::timer::{ROUND_TRIPS_MAX, bounded};
 use super::upload::Progress;
 use super::{Group, Session, Step};
-use crate::wire::message::{Part, Sack};
+use crate::wire::message::{Fragment, Sack};
 
 impl<C> Session<C> {
     /// Handles an ack for the command. Only a selective one names its `sender`.
@@ -34,8 +34,8 @@ impl<C> Session<C> {
     }
 
     /// Handles a fragment of the result.
-    pub(super) fn on_fragment(&mut self, group: &Group, part: &Part<'_>, now: Instant) -> Step {
-        if self.download.as_mut().is_some_and(|download| download.add(group, part, now)) {
+    pub(super) fn on_fragment(&mut self, group: &Group, fragment: &Fragment<'_>, now: Instant) -> Step {
+        if self.download.as_mut().is_some_and(|download| download.add(group, fragment, now)) {
             self.progress(group, now);
         }
         // After a checksum mismatch, the next retry reads again.

@@ -1,4 +1,4 @@
-//! A command that goes to the leader in fragments.
+//! Uploads a large command to the leader in fragments.
 //!
 //! Only the fragment with the last byte can complete a command, so only that counts as a copy of the request. A retry sends one byte
 //! as a probe, and the transfer continues from what the responder holds.
@@ -9,9 +9,9 @@ use std::time::Instant;
 use super::Group;
 use super::flow::{BLOCK_FRAGMENTS, Flow, Path};
 use crate::client::packets::Packets;
-use crate::wire::message::{PART_HEADER_BYTES, Part, Sack, window_end};
+use crate::wire::message::{FRAGMENT_HEADER_BYTES, Fragment, Sack, window_end};
 
-/// What an ack has shown.
+/// The progress that an ack reports.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
     None,
@@ -30,10 +30,10 @@ pub(super) struct Upload {
     flow: Option<Flow>,
     /// Nothing but probes is sent until the next ack.
     is_paused: bool,
-    /// What is to be sent next.
+    /// The byte ranges to send next.
     blocks: Vec<Range<usize>>,
     /// The last ack made no cumulative progress.
-    pub lacks_parts: bool,
+    pub is_stalled: bool,
 }
 
 impl Upload {
@@ -47,11 +47,11 @@ impl Upload {
             flow: None,
             is_paused: true,
             blocks,
-            lacks_parts: false,
+            is_stalled: false,
         }
     }
 
-    /// Sends what is not acknowledged in a new flow, which may share the window of its path.
+    /// Sends the unacknowledged bytes in a new flow, which may share the window of its path.
     pub fn start(&mut self, group: &Group, is_shared: bool, now: Instant) {
         let (path, rest) = (Path::To(self.member), self.acked..self.command.len());
         self.flow =
@@ -61,20 +61,20 @@ impl Upload {
     }
 
     /// Shortens the datagrams to `payload_bytes`. Returns whether they were longer.
-    pub fn cut(&mut self, payload_bytes: usize) -> bool {
+    pub fn limit_payload(&mut self, payload_bytes: usize) -> bool {
         let is_longer = self.payload_bytes > payload_bytes;
         self.payload_bytes = self.payload_bytes.min(payload_bytes);
-        // Losses in a path MTU black hole must not leave their backoff behind.
-        self.flow.take_if(|_| is_longer && self.lacks_parts);
+        // Discard the backoff that a path MTU black hole has caused.
+        self.flow.take_if(|_| is_longer && self.is_stalled);
         is_longer
     }
 
-    /// Whether a leader has acknowledged the whole command.
+    /// Returns whether a leader has acknowledged the whole command.
     pub fn is_delivered(&self) -> bool {
         self.acked == self.command.len()
     }
 
-    /// When the flow last sent a block or made progress.
+    /// Returns when the flow last sent a block or made progress.
     pub fn active_at(&self) -> Option<Instant> {
         self.flow.as_ref().map(|flow| flow.active_at)
     }
@@ -83,7 +83,8 @@ impl Upload {
         self.is_paused = true;
     }
 
-    /// Tries again at `target`. Unless the request is `in_doubt` already, a probe does not put it in doubt without need.
+    /// Retries at `target`. The probe is the last byte only if the outcome is `in_doubt` already, because
+    /// that byte can complete the command.
     pub fn retry(&mut self, group: &Group, target: usize, in_doubt: bool, now: Instant) {
         let total = self.command.len();
         self.pause();
@@ -98,12 +99,12 @@ impl Upload {
         }
     }
 
-    /// Whether an ack from `member` counts. A slow leader may respond after the session has turned to another `target`.
+    /// Returns whether to accept an ack from `member`. A slow leader may respond after the session has moved to another `target`.
     pub fn expects(&self, member: usize, target: usize) -> bool {
         member == target || (self.is_paused && member == self.member)
     }
 
-    /// A leader without selective acks discards what follows a gap, so it gets one initial window per ack.
+    /// Handles an ack. A leader without selective acks discards what follows a gap, so it gets one initial window per ack.
     pub fn on_ack(
         &mut self,
         group: &Group,
@@ -112,46 +113,47 @@ impl Upload {
         is_selective: bool,
         now: Instant,
     ) -> Progress {
-        // One byte is what a probe leaves behind.
-        let (total, have) = (self.command.len(), if sack.have == 1 { 0 } else { sack.have as usize });
-        if have >= total + usize::from(is_selective) {
+        // A leader that holds a single byte has received only the probe.
+        let (total, received) =
+            (self.command.len(), if sack.received == 1 { 0 } else { sack.received as usize });
+        if received >= total + usize::from(is_selective) {
             return Progress::None;
         }
         if member != self.member {
             (self.member, self.acked, self.flow, self.is_paused) = (member, 0, None, true);
         }
-        let advances = have > self.acked;
-        self.lacks_parts = have == self.acked;
-        let mut is_news = false;
+        let advances = received > self.acked;
+        self.is_stalled = received == self.acked;
+        let mut is_new = false;
         if let Some(flow) = self.flow.as_mut().filter(|_| is_selective) {
             let ranges = sack.ranges.iter().map(|range| range.start as usize..range.end as usize);
-            for range in std::iter::once(0..have).chain(ranges) {
+            for range in std::iter::once(0..received).chain(ranges) {
                 // The leader drops the last byte if it arrives behind a gap, which is no sign of congestion.
                 let end = if range.end == total - 1 { total } else { range.end };
-                is_news |= flow.on_delivered(group, range.start..end, now);
+                is_new |= flow.on_delivered(group, range.start..end, now);
             }
         }
         // A leader discards fragments at a view change, and this flow would never repeat those that were acknowledged.
-        let can_finish = |flow: &Flow| flow.deadline().is_some() && flow.delivered() <= have;
-        let resumes = is_selective && have == self.acked && self.flow.as_ref().is_some_and(can_finish);
-        if (is_news || resumes) && have != total - 1 {
-            (self.acked, self.is_paused) = (self.acked.max(have), false);
+        let can_finish = |flow: &Flow| flow.deadline().is_some() && flow.delivered() <= received;
+        let resumes = is_selective && received == self.acked && self.flow.as_ref().is_some_and(can_finish);
+        if (is_new || resumes) && received != total - 1 {
+            (self.acked, self.is_paused) = (self.acked.max(received), false);
             self.poll(group, now);
         } else if advances || self.is_paused {
             if self.flow.as_ref().is_some_and(|flow| flow.is_established() && flow.delivered() < total) {
-                Flow::forget(group, Path::To(member));
+                Flow::reset_path(group, Path::To(member));
             }
-            self.acked = have;
+            self.acked = received;
             self.start(group, is_selective, now);
         }
-        match (advances, is_news) {
+        match (advances, is_new) {
             (true, _) => Progress::Cumulative,
             (false, true) => Progress::Selective,
             (false, false) => Progress::None,
         }
     }
 
-    /// When to call [`Self::on_deadline`] if no ack arrives.
+    /// Returns when to call [`Self::on_deadline`] if no ack arrives.
     pub fn deadline(&self) -> Option<Instant> {
         self.flow.as_ref().filter(|_| !self.is_paused)?.deadline()
     }
@@ -164,10 +166,10 @@ impl Upload {
     /// Queues what the window allows.
     fn poll(&mut self, group: &Group, now: Instant) {
         let Some(flow) = &mut self.flow else { return };
-        let fragment_bytes = self.payload_bytes - PART_HEADER_BYTES;
+        let fragment_bytes = self.payload_bytes - FRAGMENT_HEADER_BYTES;
         while let Some(block) = flow.next_block(group, BLOCK_FRAGMENTS, fragment_bytes, now) {
             match self.blocks.last_mut() {
-                // The initial window draws a single ack.
+                // The initial window requests only one ack.
                 Some(last) if !flow.is_established() && last.end == block.start => last.end = block.end,
                 _ => self.blocks.push(block),
             }
@@ -187,14 +189,14 @@ impl Upload {
         is_local: bool,
         out: &mut Packets,
     ) -> bool {
-        let (total, fragment_bytes) = (self.command.len(), self.payload_bytes - PART_HEADER_BYTES);
-        let is_copy = self.blocks.iter().any(|block| block.end == total);
+        let (total, fragment_bytes) = (self.command.len(), self.payload_bytes - FRAGMENT_HEADER_BYTES);
+        let includes_last = self.blocks.iter().any(|block| block.end == total);
         let flag = if is_local { 0 } else { Sack::FLAG };
         out.clear();
         for block in self.blocks.drain(..) {
             for offset in block.clone().step_by(fragment_bytes) {
                 let end = block.end.min(offset + fragment_bytes);
-                let part = Part {
+                let fragment = Fragment {
                     client,
                     request,
                     attempt: flag | if end == total { attempt } else { 0 },
@@ -203,9 +205,9 @@ impl Upload {
                     asks: end == block.end,
                     bytes: &self.command[offset..end],
                 };
-                out.push_with(0, |out| group.append(out, is_local, |out| part.encode(out)));
+                out.push_with(0, |out| group.append(out, is_local, |out| fragment.encode(out)));
             }
         }
-        is_copy
+        includes_last
     }
 }

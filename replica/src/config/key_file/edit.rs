@@ -1,4 +1,4 @@
-//! `paxos-demo key`: makes a key file and takes it through a change of keys, one whole file after the other.
+//! Key file creation and key rotation, for `paxos-demo key`. Each step replaces the file atomically.
 
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, fchown};
@@ -10,28 +10,31 @@ use zeroize::Zeroizing;
 
 use super::{KeyFile, KeyFileError, KeyIds, Secret, new_key, open, parse};
 
-/// One step of a key's life.
+#[doc(hidden)]
+pub use crate::compat::key_file_edit::*;
+
+/// An edit of a key file.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// A new file with one new key.
+    /// Creates a file with one new key.
     New,
-    /// One new key more: accepted, not sent with.
+    /// Adds a key that is accepted but not yet used for sending.
     Add,
-    /// The other key is sent with from now on.
+    /// Makes this key the sending key.
     Send(u32),
-    /// A key that is not sent with goes.
+    /// Removes this key, which must not be the sending key.
     Drop(u32),
 }
 
-/// Carries out a step: the file is there with all of it, or as it was. Returns what it holds then.
-pub fn take(path: &Path, step: Step) -> Result<KeyIds, KeyFileError> {
+/// Applies a step atomically, and returns the resulting key IDs.
+pub fn apply_step(path: &Path, step: Step) -> Result<KeyIds, KeyFileError> {
     apply(path, step, None).map(|file| file.ids())
 }
 
-/// Like [`take`], but `encrypt` says whether a new key encrypts. By default, it does if the file's other key does.
+/// Like [`apply_step`], but `encrypt` says whether a new key encrypts. By default, it does if the file's other key does.
 pub fn apply(path: &Path, step: Step, encrypt: Option<bool>) -> Result<KeyFile, KeyFileError> {
     if step == Step::New {
-        let file = KeyFile { send: 1, keys: vec![new_key(1, &random()?, encrypt == Some(true))] };
+        let file = KeyFile { send: 1, keys: vec![new_key(1, &random_secret()?, encrypt == Some(true))] };
         return match save(path, &file, None) {
             Ok(()) => Ok(file),
             Err(KeyFileError::Write { source, path }) if source.kind() == ErrorKind::AlreadyExists => {
@@ -41,19 +44,19 @@ pub fn apply(path: &Path, step: Step, encrypt: Option<bool>) -> Result<KeyFile, 
             Err(error) => Err(error),
         };
     }
-    // What a link points to is replaced, not the link.
+    // Replaces a symlink's target, not the symlink.
     let path = path.canonicalize().map_err(|source| KeyFileError::Read { path: path.to_owned(), source })?;
     let owner = open(&path)?.1;
     let mut file = KeyFile::load(&path)?;
-    let fresh = random()?;
+    let fresh = random_secret()?;
     change(&mut file, step, &fresh, encrypt)
         .map_err(|reason| KeyFileError::Step { path: path.clone(), reason })?;
     save(&path, &file, Some(owner))?;
     Ok(file)
 }
 
-/// Writes what clients of the group need into a file of its own, over the one of before.
-pub fn give_clients(path: &Path, clients: &Path) -> Result<KeyIds, KeyFileError> {
+/// Derives the clients' key file and writes it to `clients`, replacing an earlier one.
+pub fn write_client_keys(path: &Path, clients: &Path) -> Result<KeyIds, KeyFileError> {
     let file = KeyFile::load(path)?.for_clients();
     let is_same =
         path.canonicalize().is_ok_and(|path| clients.canonicalize().is_ok_and(|clients| clients == path));
@@ -62,7 +65,7 @@ pub fn give_clients(path: &Path, clients: &Path) -> Result<KeyIds, KeyFileError>
         return Err(KeyFileError::Step { path: path.to_owned(), reason });
     }
     let owner = match open(clients) {
-        // Nothing but a key file is written over.
+        // Only a key file may be overwritten.
         Ok((_, owner)) => KeyFile::load(clients).map(|_| Some(owner))?,
         Err(KeyFileError::Read { source, .. }) if source.kind() == ErrorKind::NotFound => None,
         Err(error) => return Err(error),
@@ -71,7 +74,7 @@ pub fn give_clients(path: &Path, clients: &Path) -> Result<KeyIds, KeyFileError>
     Ok(file.ids())
 }
 
-/// The step in memory; `fresh` is a secret that was never used.
+/// Applies a step in memory. `fresh` is the secret for a new key.
 fn change(file: &mut KeyFile, step: Step, fresh: &Secret, encrypt: Option<bool>) -> Result<(), String> {
     let ids = file.ids();
     let has = |id: u32| ids.accepts.contains(&id);
@@ -81,7 +84,7 @@ fn change(file: &mut KeyFile, step: Step, fresh: &Secret, encrypt: Option<bool>)
             return Err(format!("there are two keys already ({ids}): drop one first"));
         }
         Step::Add => {
-            // The next number has the other parity, the last one too.
+            // The next ID has the other parity, even when it wraps.
             file.keys.push(new_key(
                 file.keys[0].id().wrapping_add(1),
                 fresh,
@@ -100,18 +103,17 @@ fn change(file: &mut KeyFile, step: Step, fresh: &Secret, encrypt: Option<bool>)
     Ok(())
 }
 
-/// A secret from the kernel's random source.
-fn random() -> Result<Secret, KeyFileError> {
+fn random_secret() -> Result<Secret, KeyFileError> {
     let mut secret = Zeroizing::new([0; SECRET_BYTES]);
-    // Never all zeros, which stands for "never written"; it will not happen.
+    // All zeros is reserved for an unset key.
     while *secret == [0; SECRET_BYTES] {
         getrandom::fill(&mut *secret)?;
     }
     Ok(secret)
 }
 
-/// Replaces the file by a complete one, on disk when this returns, never readable by more users than the
-/// old one. Without an `owner` there must be no file yet.
+/// Replaces the file atomically and durably, without making it readable by more users. If `owner` is `None`,
+/// the file must not exist.
 fn save(path: &Path, file: &KeyFile, owner: Option<std::fs::Metadata>) -> Result<(), KeyFileError> {
     let failed = |source| KeyFileError::Write { path: path.to_owned(), source };
     let directory = match path.parent() {
@@ -119,11 +121,11 @@ fn save(path: &Path, file: &KeyFile, owner: Option<std::fs::Metadata>) -> Result
         _ => PathBuf::from("."),
     };
     let write = || {
-        // Made with mode 0600.
+        // Created with mode 0600.
         let mut temporary = NamedTempFile::new_in(&directory)?;
         temporary.write_all(parse::write(file).as_bytes())?;
         if let Some(old) = &owner {
-            // Root changes the keys of a replica that runs as somebody else, or that reads them through its group.
+            // Root may be rotating the keys of a replica that runs as another user, or reads them through its group.
             if temporary.as_file().metadata()?.uid() != old.uid() || old.mode() & 0o040 != 0 {
                 fchown(temporary.as_file(), Some(old.uid()), Some(old.gid()))?;
                 temporary.as_file().set_permissions(old.permissions())?;

@@ -1,8 +1,7 @@
-//! The text of a key file: parsing with line numbers, validation, writing. No message repeats a secret.
+//! Parsing, validation and formatting of key files. No error message contains a secret.
 //!
-//! What holds a secret is wiped when it goes. Two things are not ours to wipe: a secret written with escapes, which
-//! the TOML parser unescapes into memory of its own (`paxos-demo key` writes none), and the copy of the text that it
-//! makes for an error.
+//! Buffers with secrets are zeroed on drop. The TOML parser makes two copies that cannot be zeroed: a secret
+//! that contains escapes (`paxos-demo key` writes none), and the text in a parse error.
 
 use std::fmt::Write as _;
 use std::ops::Range;
@@ -14,7 +13,7 @@ use zeroize::Zeroizing;
 
 use super::{KeyFile, Secret, new_key};
 use crate::config::line_of;
-use crate::config::text::{Flaw, invisible};
+use crate::config::text::{LineError, find_invisible};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -32,10 +31,11 @@ struct RawKey {
     encrypt: bool,
 }
 
-pub(super) fn parse(text: &str) -> Result<KeyFile, Flaw> {
+pub(super) fn parse(text: &str) -> Result<KeyFile, LineError> {
     let at = |span: Range<usize>, reason: String| (line_of(text, span.start), reason);
     let raw: Raw = toml::from_str(text).map_err(|error| {
-        invisible(text).unwrap_or_else(|| at(error.span().unwrap_or(0..0), without_values(error.message())))
+        find_invisible(text)
+            .unwrap_or_else(|| at(error.span().unwrap_or(0..0), redact_values(error.message())))
     })?;
     let listed = raw.keys.get_ref();
     if !(1..=2).contains(&listed.len()) {
@@ -47,7 +47,7 @@ pub(super) fn parse(text: &str) -> Result<KeyFile, Flaw> {
         let id = *key.id.get_ref();
         let bytes = secret(key.secret.get_ref())
             .map_err(|reason| at(key.secret.span(), format!("secret of key {id}: {reason}")))?;
-        if let Some((other, before)) = keys.first().map(|key| (key.id(), key.secret())) {
+        if let Some((other, other_secret)) = keys.first().map(|key| (key.id(), key.secret())) {
             if other == id {
                 return Err(at(key.id.span(), format!("key {id} is listed twice")));
             }
@@ -57,7 +57,7 @@ pub(super) fn parse(text: &str) -> Result<KeyFile, Flaw> {
                 );
                 return Err(at(key.id.span(), reason));
             }
-            if *before == bytes {
+            if *other_secret == bytes {
                 let reason =
                     format!("keys {other} and {id} have the same secret: a rotation needs a new one");
                 return Err(at(key.secret.span(), reason));
@@ -89,21 +89,20 @@ fn secret(text: &str) -> Result<Secret, &'static str> {
     Ok(bytes)
 }
 
-/// What the parser says, without values out of the file: a secret may stand where something else should.
-fn without_values(message: &str) -> String {
+/// Redacts the values in a parser message, because any of them could be a misplaced secret.
+fn redact_values(message: &str) -> String {
     let known = ["send", "keys", "id", "secret", "encrypt"];
-    let words = message.replace('\n', "; ");
+    let line = message.replace('\n', "; ");
     let mut quoted = false;
-    let cut = words.split(['`', '"']).map(|part| {
+    let redacted = line.split(['`', '"']).map(|part| {
         quoted = !quoted;
         if quoted || known.contains(&part) { part } else { "..." }
     });
-    cut.collect::<Vec<_>>().join("`")
+    redacted.collect::<Vec<_>>().join("`")
 }
 
-/// The text of a file that parses to this.
 pub(super) fn write(file: &KeyFile) -> Zeroizing<String> {
-    // As long as it gets: a string that grows leaves copies behind.
+    // Allocates once, because a reallocation would leave a copy that is not zeroed.
     let mut text = Zeroizing::new(String::with_capacity(1024));
     text.push_str(
         "# Keys of one group. Anyone who reads member keys can impersonate a member: use mode 0600, and \

@@ -8,7 +8,7 @@ use electrode::types::{OpNumber, View};
 
 use crate::core::config::ReplicaConfig;
 use crate::core::context::{Context, NEVER};
-use crate::core::news::{MachineCall, News};
+use crate::core::events::{MachineCall, ReplicaEvent};
 use crate::core::peers::Peers;
 use crate::core::state::State;
 use crate::wire::compat::REPORTS_BACKLOG;
@@ -178,7 +178,7 @@ impl Backlog {
         send_report(ctx, state, peers, limit, delay_ns);
         if ctx.now >= busy.event_at && state.applied() < state.commit() && !self.is_slow {
             busy.event_at = ctx.now + (ctx.now - busy.since).min(EVENT_INTERVAL_NS);
-            ctx.report(News::Applying {
+            ctx.report(ReplicaEvent::Applying {
                 applied: state.applied(),
                 commit: state.commit(),
                 delay_ms: delay_ns / 1_000_000,
@@ -192,11 +192,11 @@ impl Backlog {
             self.load.slow_calls[call as usize] += 1;
             if ctx.now >= self.warn_at[call as usize] {
                 self.warn_at[call as usize] = ctx.now + EVENT_INTERVAL_NS;
-                ctx.report(News::SlowCall { call, ms: ns / 1_000_000 });
+                ctx.report(ReplicaEvent::SlowCall { call, ms: ns / 1_000_000 });
             }
         }
         if ns >= hang_timeout_ns(&ctx.config) && !std::mem::replace(&mut self.load.is_hung, true) {
-            ctx.report(News::HungCall { call, ms: ns / 1_000_000 });
+            ctx.report(ReplicaEvent::HungCall { call, ms: ns / 1_000_000 });
         }
     }
 }

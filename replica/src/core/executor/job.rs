@@ -10,8 +10,8 @@ use bytes::Bytes;
 use electrode::types::OpNumber;
 
 use crate::core::action::{BatchFlaw, Fatal};
+use crate::core::events::MachineCall;
 use crate::core::log::LogEntry;
-use crate::core::news::MachineCall;
 use crate::core::service::Service;
 use crate::core::sessions::Caller;
 use crate::core::snapshot::Snapshot;
@@ -47,7 +47,7 @@ pub struct Read {
 pub struct SnapshotRequest {
     /// The applied op at the time of the request. The snapshot may be later.
     pub op: OpNumber,
-    pub in_parts: bool,
+    pub is_streamed: bool,
 }
 
 /// The state after one op, for the divergence check.
@@ -140,7 +140,7 @@ impl<M: StateMachine> Job<M> {
         self.call.set(MachineCall::Snapshot);
         self.retired = None;
         for request in self.snapshots.drain(..) {
-            match take_snapshot(&mut self.service, self.applied, request.in_parts) {
+            match take_snapshot(&mut self.service, self.applied, request.is_streamed) {
                 Ok(snapshot) => self.results.snapshots.push((request, snapshot)),
                 Err(fatal) => self.results.failure = Some(fatal),
             }
@@ -256,13 +256,13 @@ impl<M: StateMachine> Job<M> {
     }
 }
 
-/// A snapshot `in_parts` is for a peer or a backup, and any other is for the storage.
+/// Takes a full snapshot for a peer or a backup if `is_streamed` is set, and otherwise a checkpoint for local storage.
 fn take_snapshot(
     service: &mut Service<impl StateMachine>,
     op: OpNumber,
-    in_parts: bool,
+    is_streamed: bool,
 ) -> Result<Snapshot, Fatal> {
-    if in_parts {
+    if is_streamed {
         return Ok(service.snapshot(op));
     }
     service.checkpoint(op).map_err(|error| Fatal::Halted { op, reason: error.to_string() })

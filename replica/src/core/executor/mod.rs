@@ -12,7 +12,7 @@ use electrode::types::OpNumber;
 
 use super::action::Action;
 use super::context::Context;
-use super::news::MachineCall;
+use super::events::MachineCall;
 use super::plant::Plant;
 use super::service::Service;
 use super::sessions::Caller;
@@ -27,7 +27,7 @@ pub use job::{Job, PinnedState, Read, ReadKind, Results};
 /// Batches in one job.
 const BATCHES_MAX: usize = 1024;
 
-/// What the replica needs to know about its state at any time.
+/// Statistics of the state that stay available while a job runs.
 #[derive(Copy, Clone, Debug, Default)]
 pub struct Summary {
     pub clock_ms: u64,
@@ -68,7 +68,7 @@ impl<M: StateMachine> Executor<M> {
     pub fn new(ctx: &mut Context, mut service: Service<M>) -> Self {
         let is_on_disk = service.durable_machine().is_some();
         // Only jobs take checkpoints.
-        ctx.lends_jobs |= is_on_disk;
+        ctx.external_jobs |= is_on_disk;
         let waits_for_storage = is_on_disk && !ctx.planted(Plant::J3);
         let job = Box::new(Job::new(service));
         let (summary, snapshots, replacement) = Default::default();
@@ -139,10 +139,10 @@ impl<M: StateMachine> Executor<M> {
     }
 
     /// Leads to an [`Action::EncodeSnapshot`] of the applied state or a later one.
-    pub fn request_snapshot(&mut self, ctx: &mut Context, state: &State, in_parts: bool) {
-        match self.service().filter(|_| !ctx.lends_jobs) {
-            Some(service) => encode(ctx, service.snapshot(state.applied()), in_parts),
-            None => self.snapshots.push(SnapshotRequest { op: state.applied(), in_parts }),
+    pub fn request_snapshot(&mut self, ctx: &mut Context, state: &State, is_streamed: bool) {
+        match self.service().filter(|_| !ctx.external_jobs) {
+            Some(service) => encode(ctx, service.snapshot(state.applied()), is_streamed),
+            None => self.snapshots.push(SnapshotRequest { op: state.applied(), is_streamed }),
         }
     }
 
@@ -179,7 +179,7 @@ impl<M: StateMachine> Executor<M> {
         if !self.snapshots.is_empty() {
             // A snapshot must end where a batch does, or no log could continue it.
             match job.batches.front().filter(|_| state.last_applied_batch() < job.applied) {
-                Some(begun) => job.commit = job.commit.min(begun.last),
+                Some(current) => job.commit = job.commit.min(current.last),
                 None => job.snapshots.append(&mut self.snapshots),
             }
         }
@@ -214,11 +214,11 @@ impl<M: StateMachine> Executor<M> {
         self.snapshots.extend(results.snapshots.iter().map(|(request, _)| *request));
         job.batches.clear();
         job.applied = state.applied();
-        job.retired = Some(std::mem::replace(&mut job.service, service)).filter(|_| ctx.lends_jobs);
+        job.retired = Some(std::mem::replace(&mut job.service, service)).filter(|_| ctx.external_jobs);
     }
 }
 
-pub fn encode(ctx: &mut Context, mut snapshot: Snapshot, in_parts: bool) {
-    snapshot.in_parts = in_parts;
+pub fn encode(ctx: &mut Context, mut snapshot: Snapshot, is_streamed: bool) {
+    snapshot.is_streamed = is_streamed;
     ctx.push(Action::EncodeSnapshot(Box::new(snapshot)));
 }

@@ -22,7 +22,7 @@ struct Report {
     last_op: OpNumber,
 }
 
-/// What is known about the group so far.
+/// The result of the census so far.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
     IsNew,
@@ -38,7 +38,7 @@ pub enum Finding {
 #[derive(Debug)]
 pub struct Census {
     me: ReplicaId,
-    /// Proves that a report is younger than this process.
+    /// Proves that a report was sent after this process started.
     nonce: u64,
     /// The members that have never been in a view.
     empty: ReplicaSet,

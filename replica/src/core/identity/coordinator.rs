@@ -87,7 +87,7 @@ pub struct Coordinator {
     members: usize,
     latest: BTreeMap<ReplicaId, RecoveryStatus>,
     timeline: Timeline,
-    /// The start IDs of the processes that the plan rests on.
+    /// The start IDs of the processes that the plan depends on.
     participants: BTreeMap<ReplicaId, u64>,
 }
 
@@ -131,26 +131,26 @@ impl Coordinator {
         if statuses().any(|status| !status.is_durable) {
             return Err(RecoveryError::NoLog);
         }
-        let mut kept = one_history(statuses().collect());
-        let best = kept.iter().max_by_key(|status| {
+        let mut candidates = select_history(statuses().collect());
+        let best = candidates.iter().max_by_key(|status| {
             let Identity { log, member, .. } = status.identity;
             (log.position(), log.voters.has(member), member)
         });
         let source = *best.ok_or(RecoveryError::Unreachable)?;
         let LogReport { last_op, voters, .. } = source.identity.log;
-        let parent = kept[0].identity.committed_timeline();
+        let parent = candidates[0].identity.committed_timeline();
         let members =
             ReplicaSet::all(self.members).iter().chain(voters.voters().iter()).collect::<ReplicaSet>();
         let members = members.difference(ReplicaSet::from_mask(source.removed));
-        kept.retain(|status| status.commit <= last_op && members.contains(status.identity.member));
-        if can_elect(&kept) {
+        candidates.retain(|status| status.commit <= last_op && members.contains(status.identity.member));
+        if can_elect(&candidates) {
             return Ok(None);
         }
 
-        if let Some(status) = kept.iter().find(|status| status.lacks_members) {
+        if let Some(status) = candidates.iter().find(|status| status.lacks_members) {
             return Err(RecoveryError::UnlistedMembers(status.identity.member));
         }
-        let participants: ReplicaSet = kept.iter().map(|status| status.identity.member).collect();
+        let participants: ReplicaSet = candidates.iter().map(|status| status.identity.member).collect();
         let (fenced, absent) = (members.difference(participants), members.difference(self.responders()));
         if !voters.is_quorum(self.responders()) {
             return Err(RecoveryError::NoQuorum(absent.intersection(voters.voters())));
@@ -160,7 +160,8 @@ impl Coordinator {
             return Err(RecoveryError::Conflict(voter));
         }
         // The promotion of an absent learner may have been lost with a directory.
-        let knows_voters = !kept.iter().any(|status| status.was_rolled_back || status.identity.is_blank());
+        let knows_voters =
+            !candidates.iter().any(|status| status.was_rolled_back || status.identity.is_blank());
         let missing = if knows_voters { absent.intersection(voters.voters()) } else { absent };
         if !missing.is_empty() && !without_missing {
             return Err(RecoveryError::Missing(missing));
@@ -180,10 +181,14 @@ impl Coordinator {
             view: View(view.0 + FORGOTTEN_VIEWS),
             start: source.identity.log.position(),
             fenced: fenced.mask(),
-            cluster_id: kept.iter().map(|status| status.identity.cluster_id).find(|id| *id != 0).unwrap_or(0),
+            cluster_id: candidates
+                .iter()
+                .map(|status| status.identity.cluster_id)
+                .find(|id| *id != 0)
+                .unwrap_or(0),
         };
         self.participants =
-            kept.iter().map(|status| (status.identity.member, status.identity.start_id)).collect();
+            candidates.iter().map(|status| (status.identity.member, status.identity.start_id)).collect();
         let time = |ms| (ms > 0).then(|| SystemTime::UNIX_EPOCH + Duration::from_millis(ms));
         let has_all_logs = knows_voters && fenced.intersection(voters.voters()).is_empty();
         Ok(Some(Recovery {
@@ -205,7 +210,7 @@ impl Coordinator {
 }
 
 /// Puts the member first that holds the latest commit, and drops those whose logs belong to another history.
-fn one_history(mut statuses: Vec<&RecoveryStatus>) -> Vec<&RecoveryStatus> {
+fn select_history(mut statuses: Vec<&RecoveryStatus>) -> Vec<&RecoveryStatus> {
     statuses.sort_by_key(|RecoveryStatus { identity, .. }| {
         let log = identity.log.position();
         let timeline =

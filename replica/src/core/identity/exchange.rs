@@ -19,7 +19,8 @@ use electrode::types::{ReplicaId, ReplicaSet};
 use super::verdict::{self, Verdict};
 use crate::core::plant::Plant;
 use crate::core::{
-    Context, Departure, Fatal, Intent, LogState, NEVER, News, Replica, Role, Warning, is_replacement,
+    Context, Fatal, Intent, LogState, NEVER, Replica, ReplicaEvent, Role, ViewChangeReason, Warning,
+    is_replacement,
 };
 use crate::machine::StateMachine;
 use crate::wire::compat::RECONFIGURABLE;
@@ -40,11 +41,11 @@ pub struct Exchange {
     pub(super) resumed_in: u64,
     /// Since when each peer has served a conflicting history while this member has served none.
     outvoted_since: [Option<u64>; MEMBERS_MAX],
-    /// The peers whose conflict the operator knows.
+    /// The peers whose conflict has been reported.
     reported: ReplicaSet,
     announce_at: u64,
-    /// The best log that this replica has met since it started, and until when an election waits for it.
-    best_met: (Position, u64),
+    /// The best log that this replica has seen since it started, and until when an election waits for it.
+    best_seen: (Position, u64),
     /// When an unlisted member last made contact, and how many members were listed then.
     unlisted_contact: (u64, usize),
 }
@@ -55,9 +56,9 @@ impl Exchange {
             ctx.awaits_peers_until = Some(ctx.now + STARTUP_WAIT * ctx.config.leader_timeout_ns);
         }
         Self {
-            was_incomplete: ctx.config.past.forgot(),
+            was_incomplete: ctx.config.past.needs_recovery(),
             resumed_in: 0,
-            best_met: Default::default(),
+            best_seen: Default::default(),
             unlisted_contact: (NEVER, 0),
             outvoted_since: Default::default(),
             reported: ReplicaSet::EMPTY,
@@ -65,18 +66,19 @@ impl Exchange {
         }
     }
 
-    /// A log may hold acknowledged ops although nobody knows that, as in the copy of an older release's directory.
+    /// Makes elections wait for `log`, which may hold acknowledged ops that no history records, as after
+    /// restoring an older release's directory.
     pub fn prefer_log(&mut self, ctx: &Context, log: Position) {
-        self.best_met = (self.best_met.0.max(log), ctx.now + BEST_LOG_WAIT * ctx.config.leader_timeout_ns);
+        self.best_seen = (self.best_seen.0.max(log), ctx.now + BEST_LOG_WAIT * ctx.config.leader_timeout_ns);
     }
 
     pub fn awaits_better_log(&self, ctx: &Context, log: Position) -> bool {
-        log < self.best_met.0 && ctx.now < self.best_met.1
+        log < self.best_seen.0 && ctx.now < self.best_seen.1
     }
 
     pub fn lacks_members(&self, ctx: &Context) -> bool {
         let (at, listed) = self.unlisted_contact;
-        listed == ctx.config.everybody() && ctx.is_within(at, 2 * ctx.config.hello_max_ns)
+        listed == ctx.config.member_count() && ctx.is_within(at, 2 * ctx.config.hello_max_ns)
     }
 }
 
@@ -89,9 +91,9 @@ impl<M: StateMachine> Replica<M> {
             start_id: ctx.start_id,
             storage_id: ctx.config.born,
             is_replacement: is_replacement(ctx.config.born),
-            is_from_backup: state.past().is_restored(),
-            cluster_id: state.past().founding(),
-            timeline: *state.past().timeline,
+            is_from_backup: state.meta().is_restored(),
+            cluster_id: state.meta().cluster_id(),
+            timeline: *state.meta().timeline,
             history: state.history().clone(),
             view: state.view(),
             log: self.log_report(),
@@ -114,10 +116,10 @@ impl<M: StateMachine> Replica<M> {
         let Self { state, peers, .. } = self;
         (state.may_have_promised(of) && peers[of].incarnation() != Some(incarnation)).then(|| Expectation {
             storage_id: peers[of].storage_id(),
-            start: state.past().starts.of_peer(of, state.past().met(of)),
+            start: state.meta().starts.of_peer(of, state.meta().peer_incarnation(of)),
             held: peers.held(of),
             // The view of a recovering member is itself far ahead.
-            view: if state.past().forgot() { state.last_normal_view() } else { state.view() },
+            view: if state.meta().needs_recovery() { state.last_normal_view() } else { state.view() },
         })
     }
 
@@ -268,8 +270,8 @@ impl<M: StateMachine> Replica<M> {
     fn learn_from(&mut self, theirs: &Identity, expects: Option<Expectation>) {
         self.exchange.outvoted_since[theirs.member.index()] = None;
         self.exchange.reported = self.exchange.reported.without(theirs.member);
-        let plant = if is_replacement(self.ctx.config.born) { Plant::P17 } else { Plant::P15 };
-        if let Some(expects) = expects.filter(|_| !self.ctx.planted(plant)) {
+        let bug = if is_replacement(self.ctx.config.born) { Plant::P17 } else { Plant::P15 };
+        if let Some(expects) = expects.filter(|_| !self.ctx.planted(bug)) {
             self.check_rollback(expects);
         }
         self.state.history_mut().merge(&theirs.history);
@@ -283,7 +285,7 @@ impl<M: StateMachine> Replica<M> {
             self.state.report_voters(theirs.log.voters);
         }
         if self.state.is_normal() && view > self.state.view() {
-            self.leave_for(view, Departure::Others);
+            self.leave_for(view, ViewChangeReason::Others);
         }
     }
 
@@ -293,7 +295,7 @@ impl<M: StateMachine> Replica<M> {
         let Some(view) = verdict::rollback_view(ctx, state, expects, exchange.was_incomplete) else { return };
         let last = ctx.config.incarnation.max(expects.start.incarnation);
         // This is on disk before any peer admits the replica.
-        state.update_past(ctx, |past| past.forget(last, view));
+        state.update_meta(ctx, |past| past.mark_rolled_back(last, view));
         if !std::mem::replace(&mut exchange.was_incomplete, true) {
             ctx.warn(Warning::Forgot { life: expects.start.incarnation });
             if state.is_normal() {
@@ -313,7 +315,7 @@ impl<M: StateMachine> Replica<M> {
             // This replica is likely to stop, so it changes nothing.
             self.ctx.awaits_peers_until = Some(self.ctx.now + 3 * self.ctx.config.hello_max_ns);
         } else if own.log.state != LogState::Incomplete {
-            self.state.update_past(&mut self.ctx, |past| past.lose_log());
+            self.state.update_meta(&mut self.ctx, |past| past.mark_log_incomplete());
             self.freeze_for(Intent::Recover { view: own.view });
         }
     }
@@ -321,7 +323,7 @@ impl<M: StateMachine> Replica<M> {
     fn report_conflict(&mut self, member: ReplicaId) {
         if !self.exchange.reported.contains(member) {
             self.exchange.reported = self.exchange.reported.with(member);
-            self.ctx.report(News::Conflict { member });
+            self.ctx.report(ReplicaEvent::Conflict { member });
         }
     }
 
@@ -373,7 +375,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// A member that this replica does not list has sent a message. It cannot be answered, so in a conflict this replica has to yield.
     pub(crate) fn on_unlisted_message(&mut self, now: u64, message: &PeerMessage) {
-        self.exchange.unlisted_contact = (now, self.ctx.config.everybody());
+        self.exchange.unlisted_contact = (now, self.ctx.config.member_count());
         let PeerMessage::Identity(theirs) = message else { return };
         let own = self.identity();
         let verdict = verdict::judge(&self.ctx, &own, theirs, None);
@@ -390,7 +392,7 @@ impl<M: StateMachine> Replica<M> {
 
     pub(in crate::core) fn identity_tick(&mut self) {
         let Self { ctx, state, peers, .. } = self;
-        let logged = state.past().places.iter().map(|place| place.member);
+        let logged = state.meta().addresses.iter().map(|place| place.member);
         let has_met_all = || {
             logged.chain(peers.others().iter()).all(|id| peers[id].is_admitted() || ctx.removed.contains(id))
         };

@@ -1,4 +1,4 @@
-//! Whose data directory this is, and whether its replica may vote. Rule D18 has the table of cases.
+//! Identifies the data directory and decides whether its replica may vote. Rule D18 has the table of cases.
 //!
 //! | module | job |
 //! |---|---|

@@ -11,10 +11,10 @@ use crate::wire::identity::KnownStart;
 
 /// The start IDs that a directory keeps. It recognises earlier starts by their incarnations.
 const IDS_MAX: usize = 256;
-/// Incarnations grow by a random step, so that a restored copy seldom repeats one. If it does, it is told to start again.
+/// Incarnations grow by a random step, so that a restored copy seldom repeats one. If it does, peers reject it until it restarts.
 const STEP_MAX: u64 = 1 << 12;
 
-/// What a start takes from its host.
+/// The time and randomness that a start needs from the host.
 #[derive(Copy, Clone, Debug)]
 pub struct Entropy {
     pub unix_ms: u64,
@@ -47,12 +47,12 @@ pub struct Starts {
     own: Vec<u64>,
     /// The last start of each peer in which it could make promises.
     peers: Vec<KnownStart>,
-    /// A recovery makes up for all starts in views before this one.
+    /// A completed recovery covers all starts in views before this one.
     pub(in crate::core) recovered_view: View,
 }
 
 impl Starts {
-    pub fn begin(&mut self, entropy: Entropy) {
+    pub fn record_start(&mut self, entropy: Entropy) {
         self.own.push(entropy.random.max(1));
         self.own.drain(..self.own.len().saturating_sub(IDS_MAX));
     }
@@ -62,7 +62,7 @@ impl Starts {
         self.own.last().copied().unwrap_or(0)
     }
 
-    /// Whether this directory has had a start. `None`: the ID does not tell.
+    /// Returns whether `id` is a start of this directory, or `None` if that cannot be determined.
     pub fn contains(&self, id: u64) -> Option<bool> {
         let is_listed = self.own.contains(&id);
         (id != 0 && (is_listed || self.own.len() < IDS_MAX)).then_some(is_listed)

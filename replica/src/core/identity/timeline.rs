@@ -2,7 +2,7 @@
 
 use electrode::types::{OpNumber, View};
 
-use crate::core::{Action, Departure, News, Replica, Role};
+use crate::core::{Action, Replica, ReplicaEvent, Role, ViewChangeReason};
 use crate::machine::StateMachine;
 use crate::wire::batch;
 use crate::wire::history::Timeline;
@@ -32,19 +32,19 @@ impl<M: StateMachine> Replica<M> {
             nonce: request.nonce,
             authorized,
             is_durable: self.ctx.config.durable,
-            was_rolled_back: self.state.past().recovers_in(View(0)) > View(0),
+            was_rolled_back: self.state.meta().recovery_view(View(0)) > View(0),
             lacks_members: self.exchange.lacks_members(&self.ctx),
             commit: self.state.commit(),
             last_op_time_ms: time_ms(self.state.last_op()),
             committed_time_ms: time_ms(committed),
-            removed: self.places().removed_by(self.state.last_op()).mask(),
+            removed: self.addresses().removed_by(self.state.last_op()).mask(),
             identity: self.identity(),
         }
     }
 
     /// Votes in a new timeline, whatever the log lacks. No view of that timeline starts without the best log.
     fn resume_in(&mut self, timeline: Timeline) {
-        let (current, log) = (*self.state.past().timeline, self.log_report());
+        let (current, log) = (*self.state.meta().timeline, self.log_report());
         // The group may have come back by itself since the operator saw it.
         let is_outdated = log.last_op > OpNumber(0) && log.view > timeline.start.view
             || self.state.commit() > timeline.start.op;
@@ -61,7 +61,7 @@ impl<M: StateMachine> Replica<M> {
         if timeline != current {
             self.enter_timeline(timeline);
         }
-        self.ctx.report(News::LossAccepted { last_op: timeline.start.op });
+        self.ctx.report(ReplicaEvent::LossAccepted { last_op: timeline.start.op });
         if !self.state.has_log() {
             self.resume_voting(log);
         }
@@ -73,11 +73,11 @@ impl<M: StateMachine> Replica<M> {
         state.enter_timeline(ctx, timeline);
         peers.forget_timeline(ctx, state);
         peers.others().iter().for_each(|member| self.handshake.disconnect(ctx, state, peers, member));
-        self.handshake.greet_within(ctx, 0);
+        self.handshake.schedule_hello(ctx, 0);
         ctx.push(Action::FollowPlaces);
         self.election.reset_backoff();
         if self.state.has_log() {
-            self.leave_for(self.state.next_view(), Departure::Others);
+            self.leave_for(self.state.next_view(), ViewChangeReason::Others);
         } else if self.state.role() == Role::Recovering {
             self.advance_view(self.state.view().max(timeline.view));
             self.retry_recovery();

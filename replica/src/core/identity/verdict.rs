@@ -1,4 +1,5 @@
-//! The table of cases (D18). Both members of a handshake evaluate it, each for itself and for the other.
+//! Decides whether two data directories are compatible (D18). Both members of a handshake evaluate this, each
+//! for itself and for the other.
 
 use electrode::types::View;
 
@@ -18,7 +19,7 @@ pub enum Verdict {
     BootstrappedAgain,
     /// The group was recovered without the member (D13).
     Fenced,
-    /// The member has missed a recovery, which gave up nothing that it holds.
+    /// The member has missed a recovery, which discarded none of its ops.
     MissedRecovery,
     /// One holds or knows of ops that the other's history lacks (D17).
     Conflict,
@@ -28,10 +29,10 @@ pub enum Verdict {
 /// Judges a member against a peer that `expects` something of it. The first case that applies counts.
 pub fn judge(ctx: &Context, member: &Identity, peer: &Identity, expects: Option<Expectation>) -> Verdict {
     // A recovery from empty logs starts a new cluster ID, and its fence still holds.
-    let fences = |one: &Identity, other: &Identity| {
-        one.timeline.cluster_id == 0
-            && one.timeline.fences(other.member)
-            && one.timeline.number > other.timeline.number
+    let fences = |fencer: &Identity, other: &Identity| {
+        fencer.timeline.cluster_id == 0
+            && fencer.timeline.fences(other.member)
+            && fencer.timeline.number > other.timeline.number
     };
     let checks_cluster = !(fences(member, peer) || fences(peer, member) || ctx.planted(Plant::P16));
     let is_same_cluster = member.cluster_id == peer.cluster_id || peer.is_replacement && peer.is_blank();
@@ -77,12 +78,12 @@ fn judge_timeline(member: &Identity, peer: &Identity) -> Verdict {
 /// Whether a peer is the directory that a release without timelines has fenced, and not its replacement.
 pub fn has_legacy_fence(state: &State, peer: &Identity, known_storage_id: u32) -> bool {
     let is_newer = peer.is_blank() || known_storage_id != 0 || peer.log.view >= state.last_normal_view();
-    state.past().fenced().contains(peer.member)
+    state.meta().fenced().contains(peer.member)
         && !(peer.is_replacement && peer.storage_id != known_storage_id && is_newer)
 }
 
 /// Of two groups that both serve, the one with the lower value stops. A group that has changed its voters is in a higher view than
-/// one that its founders have started again.
+/// one that its initial voters have bootstrapped again.
 pub fn precedence(identity: &Identity) -> impl Ord + use<> {
     (identity.timeline.number, identity.log.voters.since, identity.history.committed, identity.start_id)
 }
@@ -95,23 +96,23 @@ pub fn rollback_view(
     expects: Expectation,
     was_incomplete: bool,
 ) -> Option<View> {
-    let (past, start) = (state.past(), expects.start);
+    let (past, start) = (state.meta(), expects.start);
     let knows_start = match past.starts.contains(start.id) {
         _ if start.id != 0 && start.view < past.starts.recovered_view.max(past.timeline.view) => true,
         Some(true) if start.id == past.starts.current() => return None,
         Some(is_known) => is_known && start.view <= state.view(),
         // Every peer tells a replacement its view, even one that never met the lost directory.
         None if start.incarnation == 0
-            && !(past.forgot() && crate::core::is_replacement(ctx.config.born)) =>
+            && !(past.needs_recovery() && crate::core::is_replacement(ctx.config.born)) =>
         {
             return None;
         }
-        None => past.knows(start.incarnation),
+        None => past.has_incarnation(start.incarnation),
     };
     // A later view may have discarded ops.
     let must_hold = ctx.config.durable && !was_incomplete && state.last_normal_view() <= expects.view;
     // The peer that reported the rollback first may have been far behind.
-    let recovers_in = past.recovers_in(View(0));
+    let recovers_in = past.recovery_view(View(0));
     let is_outdated = recovers_in > View(0) && expects.view > recovers_in;
     (!knows_start || must_hold && state.last_op() < expects.held || is_outdated)
         .then(|| View(state.view().max(expects.view).max(start.view).0 + FORGOTTEN_VIEWS))

@@ -1,29 +1,28 @@
-//! A command that arrives in several ops of the log.
+//! Reassembly of a command that spans several ops of the log.
 
 use super::COMMAND_BYTES_MAX;
 use crate::wire::batch::BatchEntry;
 
-/// Room that a command of a few parts does not outgrow.
+/// Buffer capacity that is retained between commands.
 const SHORT_BYTES: usize = 4096;
 
-/// The parts so far of the one command that is not complete, if there is one.
+/// The fragments of the current incomplete command, if any.
 ///
-/// The parts of a command are consecutive in the log: its leader queues them so. A view change can cut the
-/// row; then the next op, whatever it is, is not the part that is missing, and what is here is dropped. It
-/// will not be executed by this row of ops, on any replica; the client asks again, and all parts come again.
-/// What is here follows from the ops applied alone, so it is part of the replicated state.
+/// The leader logs a command's fragments consecutively, but a view change can truncate the sequence. The next
+/// op is then not the expected fragment, so every replica drops the command, and the client's retry logs it
+/// again. This buffer depends only on the applied ops, so it is part of the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Partial {
     pub(crate) client: u64,
     pub(crate) request: u64,
-    /// The part that is missing next; 0 if there is no command.
+    /// Index of the next expected fragment; 0 if there is no command.
     pub(crate) next: u16,
     pub(crate) parts: u16,
     pub(crate) command: Vec<u8>,
 }
 
 impl Partial {
-    /// The next op of the log: the command to be executed now, if there is one.
+    /// Processes the next op of the log, and returns the command if it is now complete.
     pub fn join<'a>(&'a mut self, entry: &BatchEntry<'a>) -> Option<&'a [u8]> {
         if entry.parts == 0 {
             self.drop_command();
@@ -36,7 +35,7 @@ impl Partial {
         }
         let continues = (entry.client, entry.request, entry.part, entry.parts)
             == (self.client, self.request, self.next, self.parts);
-        // No leader sends more; memory is bounded all the same.
+        // A correct leader never exceeds the limit, but memory must be bounded regardless.
         if !continues || self.command.len() + entry.command.len() > COMMAND_BYTES_MAX {
             self.drop_command();
             return None;
@@ -46,12 +45,12 @@ impl Partial {
         if self.next < self.parts {
             return None;
         }
-        // Complete: executed by the caller, and dropped with the next op.
+        // The caller executes the command, and the next op clears the buffer.
         (self.client, self.request, self.next, self.parts) = (0, 0, 0, 0);
         Some(&self.command)
     }
 
-    /// Whether a command waits for its next part.
+    /// Returns whether a command is incomplete.
     pub fn is_waiting(&self) -> bool {
         self.next > 0
     }
@@ -69,35 +68,35 @@ impl Partial {
 mod tests {
     use super::*;
 
-    fn part(request: u64, part: u16, command: &[u8]) -> BatchEntry<'_> {
+    fn fragment(request: u64, part: u16, command: &[u8]) -> BatchEntry<'_> {
         BatchEntry { part, parts: 3, ..BatchEntry::whole(1, request, command) }
     }
 
-    /// Joins some entries, and says which commands came out.
+    /// Returns the commands that `entries` complete.
     fn join(entries: &[BatchEntry<'_>]) -> Vec<Vec<u8>> {
         let mut partial = Partial::default();
         entries.iter().filter_map(|entry| partial.join(entry).map(<[u8]>::to_vec)).collect()
     }
 
     #[test]
-    fn a_row_that_was_cut_is_dropped() {
-        let [a, b, c] = [part(1, 0, b"a"), part(1, 1, b"b"), part(1, 2, b"c")];
+    fn interrupted_command_is_dropped() {
+        let [a, b, c] = [fragment(1, 0, b"a"), fragment(1, 1, b"b"), fragment(1, 2, b"c")];
         let other = BatchEntry::whole(2, 1, b"x");
         assert_eq!(join(&[a, b, c]), [b"abc"]);
         assert_eq!(join(&[a, b, c, c]), [b"abc"]);
         assert_eq!(join(&[a, b, BatchEntry::NO_OP, c]), [b""]);
         assert_eq!(join(&[a, BatchEntry::NO_OP, a, b, c]), [&b""[..], b"abc"]);
         assert_eq!(join(&[a, b, other, c, a, b, c]), [&b"x"[..], b"abc"]);
-        assert_eq!(join(&[a, b, a, b, c]), [b"abc"], "the same again");
+        assert_eq!(join(&[a, b, a, b, c]), [b"abc"], "a retry");
         assert_eq!(join(&[a, c, b]), [b""; 0], "out of order");
         assert_eq!(join(&[b, c]), [b""; 0], "without a beginning");
-        assert_eq!(join(&[a, b, part(2, 2, b"c")]), [b""; 0], "of another request");
+        assert_eq!(join(&[a, b, fragment(2, 2, b"c")]), [b""; 0], "of another request");
         assert_eq!(join(&[a, b, BatchEntry { client: 2, ..c }]), [b""; 0], "of another client");
         assert_eq!(join(&[a, b, BatchEntry { parts: 4, ..c }]), [b""; 0], "of another number of parts");
     }
 
     #[test]
-    fn memory_is_bounded_by_the_longest_command() {
+    fn memory_is_bounded() {
         let bytes = vec![7; 60_000];
         let mut partial = Partial::default();
         for number in 0..1000 {

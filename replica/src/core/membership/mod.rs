@@ -1,6 +1,7 @@
 //! Membership changes while the group serves (M2, M3, M7 to M9).
 //!
-//! The operator repeats a request until it is done. Each time, the [`Planner`] says what the leader does next or what it waits for.
+//! The operator repeats a request until it is done. Each time, the [`Planner`] decides the leader's next step
+//! or reports what it waits for.
 //!
 //! Before the leader relies on a member, that member must acknowledge a probe: the next op, or a barrier if no client writes.
 //! Heartbeats and earlier acks prove too little, because a member that is recovering or whose disk has stalled still responds.
@@ -19,10 +20,10 @@ use super::peers::Peers;
 use super::pipeline::Pipeline;
 use super::plant::Plant;
 use super::state::State;
+use crate::wire::address::MemberAddress;
 use crate::wire::info::Version;
 use crate::wire::peer::PeerMessage;
-use crate::wire::place::Place;
-pub use status::{Obstacle, VoteChange, Waits};
+pub use status::{ChangeProgress, ChangeRejection, WaitReason};
 
 /// The change that a probe is for.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,54 +51,54 @@ impl Membership {
     }
 
     pub fn deadline(&self, state: &State) -> u64 {
-        if state.past().places.is_empty() { NEVER } else { self.gossip_at }
+        if state.meta().addresses.is_empty() { NEVER } else { self.gossip_at }
     }
 
     /// A member that missed an address change may no longer hear the leader, so all members compare their addresses periodically.
     pub fn tick(&mut self, ctx: &mut Context, state: &State) {
         if ctx.now >= self.deadline(state) {
             self.gossip_at = ctx.now + ctx.config.hello_max_ns;
-            ctx.broadcast(&PeerMessage::Places { sum: state.past().places.sum() });
+            ctx.broadcast(&PeerMessage::Places { sum: state.meta().addresses.sum() });
         }
     }
 
     pub fn on_gossip(ctx: &mut Context, state: &State, from: ReplicaId, their_sum: u64) {
-        let places = &state.past().places;
-        if their_sum != places.sum() {
-            places.iter().for_each(|place| ctx.send(from, PeerMessage::Place(*place)));
+        let addresses = &state.meta().addresses;
+        if their_sum != addresses.sum() {
+            addresses.iter().for_each(|entry| ctx.send(from, PeerMessage::Place(*entry)));
         }
-        if their_sum > places.sum() {
-            ctx.send(from, PeerMessage::Places { sum: places.sum() });
+        if their_sum > addresses.sum() {
+            ctx.send(from, PeerMessage::Places { sum: addresses.sum() });
         }
     }
 }
 
-/// What the leader does now.
+/// The leader's next step.
 pub enum Change {
     Voters(ReplicaSet),
-    Address(Place),
+    Address(MemberAddress),
     Version,
 }
 
 /// Why the leader orders no op now.
 pub enum Blocked {
-    Status(VoteChange),
+    Status(ChangeProgress),
     /// It has to start a leadership transfer first.
-    Transfer(Waits),
+    Transfer(WaitReason),
 }
 
 type Plan<T = Change> = Result<T, Blocked>;
 
-fn report<T>(status: VoteChange) -> Plan<T> {
+fn report<T>(status: ChangeProgress) -> Plan<T> {
     Err(Blocked::Status(status))
 }
 
-fn wait_if(condition: bool, reason: Waits) -> Plan<()> {
-    if condition { report(VoteChange::UnderWay(reason)) } else { Ok(()) }
+fn wait_if(condition: bool, reason: WaitReason) -> Plan<()> {
+    if condition { report(ChangeProgress::UnderWay(reason)) } else { Ok(()) }
 }
 
-fn refuse_if(condition: bool, reason: Obstacle) -> Plan<()> {
-    if condition { report(VoteChange::Refused(reason)) } else { Ok(()) }
+fn refuse_if(condition: bool, reason: ChangeRejection) -> Plan<()> {
+    if condition { report(ChangeProgress::Refused(reason)) } else { Ok(()) }
 }
 
 /// Plans one step of a change at the leader.
@@ -116,24 +117,24 @@ pub struct Planner<'a> {
 impl Planner<'_> {
     /// Promotes a learner or demotes a voter.
     pub fn set_vote(mut self, member: ReplicaId, votes: bool) -> Plan {
-        refuse_if(!self.peers.contains(member), Obstacle::Unknown(member))?;
+        refuse_if(!self.peers.contains(member), ChangeRejection::Unknown(member))?;
         if votes {
             self.require_not_removed(member)?;
         }
         let current = self.state.voters();
         let is_pending = current.since > self.state.applied();
         if current.has(member) == votes {
-            return wait_if(is_pending, Waits::Commit).and(report(VoteChange::Done));
+            return wait_if(is_pending, WaitReason::Commit).and(report(ChangeProgress::Done));
         }
         if votes && !self.responsive().contains(member) {
             self.ctx.send_hello(member);
-            return report(VoteChange::UnderWay(Waits::Answer(member)));
+            return report(ChangeProgress::UnderWay(WaitReason::Answer(member)));
         }
         let voters = if votes { current.voters().with(member) } else { current.voters().without(member) };
         self.require_support()?;
         self.require_feasible(member, voters)?;
         if self.dry_run {
-            return self.require_progress(member, voters, false).and(report(VoteChange::Possible));
+            return self.require_progress(member, voters, false).and(report(ChangeProgress::Possible));
         }
         // The first change starts a view that rules out a rollback, so a change that will be refused must not get that far.
         if !self.state.view_version().has_dynamic_voters()
@@ -143,17 +144,17 @@ impl Planner<'_> {
             self.require_progress(member, voters, false)?;
         }
         self.require_settled_view()?;
-        wait_if(is_pending, Waits::Other)?;
+        wait_if(is_pending, WaitReason::Other)?;
         let ops = if votes { self.lag(member) } else { 0 };
         if ops > 0 && self.pipeline.is_idle() {
             // A follower acknowledges a snapshot only with the next op.
             self.pipeline.push_barrier(self.ctx);
         }
-        wait_if(ops > 0, Waits::Log { member, ops })?;
+        wait_if(ops > 0, WaitReason::Log { member, ops })?;
         self.require_command_boundary()?;
         self.require_progress(member, voters, votes)?;
         if member == self.ctx.config.me {
-            Err(Blocked::Transfer(Waits::Successor(member)))
+            Err(Blocked::Transfer(WaitReason::Successor(member)))
         } else {
             Ok(Change::Voters(voters))
         }
@@ -161,12 +162,13 @@ impl Planner<'_> {
 
     /// Moves a member, or adds the next one as a learner.
     pub fn set_address(mut self, member: ReplicaId, from: Option<SocketAddr>, to: SocketAddr) -> Plan {
-        let (next, places) = (self.ctx.config.everybody(), &self.state.past().places);
-        refuse_if(member.index() > next.min(MEMBERS_MAX - 1), Obstacle::NotNext { member, next })?;
+        let (next, addresses) = (self.ctx.config.member_count(), &self.state.meta().addresses);
+        refuse_if(member.index() > next.min(MEMBERS_MAX - 1), ChangeRejection::NotNext { member, next })?;
         self.require_not_removed(member)?;
-        let is_there = |place: &Place| place.address == to && from.is_none_or(|from| place.overrules(from));
-        if places.get(member).map_or(self.ctx.config.votes(member) && from == Some(to), is_there) {
-            return report(VoteChange::Done);
+        let has_moved =
+            |entry: &MemberAddress| entry.address == to && from.is_none_or(|from| entry.overrules(from));
+        if addresses.get(member).map_or(self.ctx.config.votes(member) && from == Some(to), has_moved) {
+            return report(ChangeProgress::Done);
         }
         let is_running = from.is_some_and(|from| from != to) && self.responsive().contains(member);
         if is_running {
@@ -175,33 +177,36 @@ impl Planner<'_> {
         self.require_support()?;
         if self.dry_run {
             self.membership.probes.remove(&Purpose::Move(member));
-            return report(VoteChange::Possible);
+            return report(ChangeProgress::Possible);
         }
-        wait_if(is_running, Waits::Stop(member))?;
-        self.order_address(places.next(member, self.state.last_op().next(), from, to))
+        wait_if(is_running, WaitReason::Stop(member))?;
+        self.order_address(addresses.next(member, self.state.last_op().next(), from, to))
     }
 
     /// Removes a member for good. A voter is demoted first, and stays reachable until that has committed (M9).
     pub fn remove(mut self, member: ReplicaId, address: Option<SocketAddr>) -> Plan {
-        let next = self.ctx.config.everybody();
+        let next = self.ctx.config.member_count();
         let Some(address) = address else {
-            return report(VoteChange::Refused(Obstacle::NotNext { member, next }));
+            return report(ChangeProgress::Refused(ChangeRejection::NotNext { member, next }));
         };
-        refuse_if(self.state.version() < Version::REMOVAL, Obstacle::OldVersion(self.state.version().0))?;
+        refuse_if(
+            self.state.version() < Version::REMOVAL,
+            ChangeRejection::OldVersion(self.state.version().0),
+        )?;
         let voters = self.state.voters();
         if (voters.has(member) || voters.since > self.state.applied()) && !self.ctx.planted(Plant::V3) {
             return self.set_vote(member, false);
         }
         if self.ctx.removed.contains(member) {
-            return report(VoteChange::Done);
+            return report(ChangeProgress::Done);
         }
         self.require_not_removed(member)?;
         if self.dry_run {
-            return report(VoteChange::Possible);
+            return report(ChangeProgress::Possible);
         }
-        let place =
-            self.state.past().places.next(member, self.state.last_op().next(), Some(address), address);
-        self.order_address(place.into_tombstone())
+        let entry =
+            self.state.meta().addresses.next(member, self.state.last_op().next(), Some(address), address);
+        self.order_address(entry.into_tombstone())
     }
 
     /// Moves the group to the latest protocol version (M8). Learners that are down are not waited for, so that they can be removed.
@@ -212,25 +217,25 @@ impl Planner<'_> {
                 self.responsive().iter().chain(voters.voters().iter()).collect(),
                 Version::LATEST,
             )?;
-            return if self.dry_run { report(VoteChange::Possible) } else { Ok(Change::Version) };
+            return if self.dry_run { report(ChangeProgress::Possible) } else { Ok(Change::Version) };
         }
         let pending = self.peers.matching(|peer| !peer.runs(Version::LATEST)).without(me);
         pending.iter().for_each(|member| self.ctx.send_hello(member));
-        wait_if(!voters.is_quorum(voters.voters().difference(pending)), Waits::Commit)
-            .and(report(VoteChange::Done))
+        wait_if(!voters.is_quorum(voters.voters().difference(pending)), WaitReason::Commit)
+            .and(report(ChangeProgress::Done))
     }
 
     /// An address change in flight may be a removal.
     fn require_not_removed(&self, member: ReplicaId) -> Plan<()> {
-        refuse_if(self.ctx.removed.contains(member), Obstacle::Removed(member))?;
-        wait_if(self.membership.last_move > (self.state.view(), self.state.applied()), Waits::Commit)
+        refuse_if(self.ctx.removed.contains(member), ChangeRejection::Removed(member))?;
+        wait_if(self.membership.last_move > (self.state.view(), self.state.applied()), WaitReason::Commit)
     }
 
-    fn order_address(&mut self, place: Place) -> Plan {
+    fn order_address(&mut self, entry: MemberAddress) -> Plan {
         self.require_settled_view()?;
         self.require_command_boundary()?;
-        self.membership.last_move = (self.state.view(), place.since);
-        Ok(Change::Address(place))
+        self.membership.last_move = (self.state.view(), entry.since);
+        Ok(Change::Address(entry))
     }
 
     fn responsive(&self) -> ReplicaSet {
@@ -246,35 +251,35 @@ impl Planner<'_> {
         let mut others = members.without(self.ctx.config.me).iter();
         let Some(old) = others.find(|other| !self.peers[*other].supports(version)) else { return Ok(()) };
         self.ctx.send_hello(old);
-        report(VoteChange::UnderWay(if self.peers[old].is_admitted() {
-            Waits::Release(old)
+        report(ChangeProgress::UnderWay(if self.peers[old].is_admitted() {
+            WaitReason::Release(old)
         } else {
-            Waits::Answer(old)
+            WaitReason::Answer(old)
         }))
     }
 
     fn require_feasible(&mut self, member: ReplicaId, voters: ReplicaSet) -> Plan<()> {
-        refuse_if(voters.is_empty(), Obstacle::Last(member))?;
+        refuse_if(voters.is_empty(), ChangeRejection::Last(member))?;
         // A new leader has not heard from its followers yet, and takes all members for responsive.
         let is_new = self.ctx.now < self.membership.role_since + self.ctx.config.step_down_ns;
         let mut others = self.responsive().without(self.ctx.config.me).iter();
         if let Some(to) = others.find(|other| voters.contains(member) && !self.peers[*other].knows(member)) {
             self.ctx.send_hello(to);
-            wait_if(self.state.past().places.get(member).is_some(), Waits::Commit)?;
-            wait_if(is_new && self.state.view_version().has_dynamic_voters(), Waits::Others)?;
-            return report(VoteChange::Refused(Obstacle::Stranger { member, to }));
+            wait_if(self.state.meta().addresses.get(member).is_some(), WaitReason::Commit)?;
+            wait_if(is_new && self.state.view_version().has_dynamic_voters(), WaitReason::Others)?;
+            return report(ChangeProgress::Refused(ChangeRejection::Stranger { member, to }));
         }
         let healthy = self.responsive().iter().filter(|other| *other == member || self.lag(*other) == 0);
         let Some(obstacle) = self.missing_quorum(voters, healthy.collect()) else { return Ok(()) };
-        wait_if(is_new, Waits::Others).and(report(VoteChange::Refused(obstacle)))
+        wait_if(is_new, WaitReason::Others).and(report(ChangeProgress::Refused(obstacle)))
     }
 
     /// The error if `healthy` lacks a quorum of `voters` or of the current voters.
-    fn missing_quorum(&self, voters: ReplicaSet, healthy: ReplicaSet) -> Option<Obstacle> {
+    fn missing_quorum(&self, voters: ReplicaSet, healthy: ReplicaSet) -> Option<ChangeRejection> {
         [voters, self.state.voters().voters()].into_iter().find_map(|voters| {
             let (there, size, quorum) =
                 (voters.intersection(healthy).len(), voters.len(), voters.len() / 2 + 1);
-            (there < quorum).then_some(Obstacle::Quorum { there, size, quorum })
+            (there < quorum).then_some(ChangeRejection::Quorum { there, size, quorum })
         })
     }
 
@@ -285,17 +290,18 @@ impl Planner<'_> {
         let obstacle = self
             .missing_quorum(voters, if voters.contains(member) { confirmed.with(member) } else { confirmed });
         obstacle.map_or(Ok(()), |obstacle| refuse_if(timed_out, obstacle))?;
-        wait_if(obstacle.is_some() || (awaits_member && !confirmed.contains(member)), Waits::RollCall)?;
+        wait_if(obstacle.is_some() || (awaits_member && !confirmed.contains(member)), WaitReason::RollCall)?;
         self.membership.probes.remove(&Purpose::Vote(member));
         Ok(())
     }
 
     fn require_quorum_without(&mut self, member: ReplicaId) -> Plan<()> {
         let voters = self.state.voters();
-        refuse_if(!voters.is_quorum(self.responsive().without(member)), Obstacle::Needed(member))?;
+        refuse_if(!voters.is_quorum(self.responsive().without(member)), ChangeRejection::Needed(member))?;
         let (confirmed, timed_out) = self.poll_probe(Purpose::Move(member));
         if !voters.is_quorum(confirmed.without(member)) {
-            return refuse_if(timed_out, Obstacle::Needed(member)).and(wait_if(true, Waits::RollCall));
+            return refuse_if(timed_out, ChangeRejection::Needed(member))
+                .and(wait_if(true, WaitReason::RollCall));
         }
         // The probe stays valid while the operator stops the member.
         let deadline = self.ctx.now + self.ctx.config.step_down_ns;
@@ -324,19 +330,19 @@ impl Planner<'_> {
 
     /// The view must allow changes, and must have applied an op of its own (M2).
     fn require_settled_view(&mut self) -> Plan<()> {
-        wait_if(self.is_transferring, Waits::View)?;
+        wait_if(self.is_transferring, WaitReason::View)?;
         if !self.state.view_version().has_dynamic_voters() {
-            return Err(Blocked::Transfer(Waits::View));
+            return Err(Blocked::Transfer(WaitReason::View));
         }
         if self.state.last_op() == self.inherited && !self.pipeline.has_queued() {
             self.pipeline.push_barrier(self.ctx);
         }
-        wait_if(self.state.applied() <= self.inherited, Waits::View)
+        wait_if(self.state.applied() <= self.inherited, WaitReason::View)
     }
 
     /// The fragments of a command must stay adjacent in the log.
     fn require_command_boundary(&self) -> Plan<()> {
-        wait_if(self.pipeline.batcher.next_holds_part(), Waits::Other)
+        wait_if(self.pipeline.batcher.next_holds_part(), WaitReason::Other)
     }
 
     /// The committed ops that a member lacks, apart from those that may be in transit.

@@ -10,7 +10,7 @@ use crate::wire::recovery::Step;
 
 const REQUESTS_MAX: usize = 256;
 
-/// The requests of older clients, which do not say what they have seen, with the last op when each first arrived.
+/// The requests of older clients, which carry no commit number, with the last op when each first arrived.
 /// Clients send to all members, so the next leader knows them too.
 #[derive(Debug, Default)]
 pub struct Requests(VecDeque<((u64, Step), OpNumber)>);
@@ -30,7 +30,7 @@ impl Requests {
             _ if ctx.planted(Plant::V4) => return false,
             Step::Vote { member, votes, .. } => (voters.has(member) != votes).then_some(voters.since),
             Step::Remove { member, .. } => voters.has(member).then_some(voters.since),
-            Step::Move { member, .. } => state.past().places.get(member).map(|place| place.since),
+            Step::Move { member, .. } => state.meta().addresses.get(member).map(|address| address.since),
             _ => None,
         };
         let (incarnation, op) =

@@ -5,29 +5,29 @@ use thiserror::Error;
 
 /// The status of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum VoteChange {
+pub enum ChangeProgress {
     /// The change is committed.
     Done,
-    /// A dry run found no obstacle.
+    /// A dry run succeeded.
     Possible,
     /// The change is in progress, so the caller repeats the request.
-    UnderWay(Waits),
+    UnderWay(WaitReason),
     /// This replica is not the leader.
     NotLeader,
     /// The leader refuses the change.
-    Refused(Obstacle),
+    Refused(ChangeRejection),
 }
 
 /// What a change waits for.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Error)]
-pub enum Waits {
+pub enum WaitReason {
     /// A quorum.
     #[error("waiting for the change to commit")]
     Commit,
     /// An earlier change.
     #[error("another membership change is in progress")]
     Other,
-    /// The view in which it can be done, and its first op.
+    /// A view that supports the change, and its first op.
     #[error("waiting for a view that supports membership changes")]
     View,
     /// A response from the member.
@@ -53,23 +53,23 @@ pub enum Waits {
     Log {
         /// The member.
         member: ReplicaId,
-        /// What it lacks.
+        /// The number of ops that it lacks.
         ops: u64,
     },
 }
 
-/// Why voters are not changed.
+/// The reason why the leader rejects a membership change.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Error)]
-pub enum Obstacle {
-    /// Nobody has this index.
+pub enum ChangeRejection {
+    /// No member has this ID.
     #[error("there is no replica {0}: add it with its address")]
     Unknown(ReplicaId),
     /// Another member has an older cluster.toml.
     #[error("replica {to} does not know replica {member}: add it again with its address")]
     Stranger {
-        /// Who is to vote.
+        /// The member to promote.
         member: ReplicaId,
-        /// Who does not know it.
+        /// The member that does not list it.
         to: ReplicaId,
     },
     /// Too few voters are healthy.
@@ -81,23 +81,23 @@ pub enum Obstacle {
     Quorum {
         /// The voters that are responsive and up to date.
         there: usize,
-        /// All that would vote.
+        /// The number of voters.
         size: usize,
         /// The size of a quorum.
         quorum: usize,
     },
-    /// A newcomer has the next index.
+    /// A new member must take the next free ID.
     #[error("there is no replica {member}; the next free ID is {next}")]
     NotNext {
-        /// What was asked for.
+        /// The requested ID.
         member: ReplicaId,
-        /// What is free.
+        /// The next free ID.
         next: usize,
     },
     /// The quorum needs the member that has to stop.
     #[error("stopping replica {0} would leave no quorum: add a voter, or bring one back first")]
     Needed(ReplicaId),
-    /// Somebody has to vote.
+    /// The only voter cannot be demoted.
     #[error("replica {0} is the only voter")]
     Last(ReplicaId),
     /// The ID cannot be used again.

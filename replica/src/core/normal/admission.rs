@@ -2,7 +2,7 @@
 
 use crate::core::peers::UNBOUNDED;
 use crate::core::plant::Plant;
-use crate::core::sessions::{Caller, EarlyWrite, Novelty};
+use crate::core::sessions::{Caller, Dedup, EarlyWrite};
 use crate::core::{Replica, Warning};
 use crate::machine::StateMachine;
 use crate::wire::info::Version;
@@ -48,7 +48,8 @@ impl<M: StateMachine> Replica<M> {
 
     fn admit_write(&mut self, caller: Caller, command: &[u8], conditions: Option<&Conditions>) -> Admission {
         if !self.state.view_version().has_gated_writes()
-            && self.ctx.screen(|| self.executor.idle_service().machine().is_recent(command)) != Some(false)
+            && self.ctx.catch_panic(|| self.executor.idle_service().machine().is_recent(command))
+                != Some(false)
         {
             self.upgrade_for(caller);
             return Admission::Dropped;
@@ -100,13 +101,13 @@ impl<M: StateMachine> Replica<M> {
     fn upgrade_for(&mut self, caller: Caller) {
         let unconfirmed = self
             .peers
-            .matching(|peer| peer.was_met() && !peer.supports(Version::RECONFIGURATION))
+            .matching(|peer| peer.is_known() && !peer.supports(Version::RECONFIGURATION))
             .without(self.ctx.config.me);
         if self.state.version() < Version::RECONFIGURATION && !unconfirmed.is_empty() {
             unconfirmed.iter().for_each(|member| self.ctx.send_hello(member));
             return self.reject_as_bad(caller);
         }
-        self.start_own_transfer();
+        self.start_internal_transfer();
         if !self.hold_for_successor(caller) {
             self.reject_for_now(caller);
         }
@@ -115,11 +116,11 @@ impl<M: StateMachine> Replica<M> {
     /// Logs that no copy of a write may be admitted any more, unless one was (W3).
     pub(super) fn cancel_write(&mut self, caller: Caller, is_conditional: bool) {
         let is_evicted = match self.deduplicate(caller, is_conditional) {
-            Novelty::Known => return,
-            novelty => matches!(novelty, Novelty::UnknownSession),
+            Dedup::Known => return,
+            novelty => matches!(novelty, Dedup::UnknownSession),
         };
         // The write may be among the inherited ops.
-        if self.has_unapplied_inheritance()
+        if self.has_unapplied_inherited_ops()
             || !self.pipeline.push_cancellation(&self.ctx, &self.state, caller, is_evicted)
         {
             return self.reject_for_now(caller);
@@ -127,10 +128,10 @@ impl<M: StateMachine> Replica<M> {
         self.sessions.cancellations.insert(caller);
     }
 
-    /// Handles a write that the state machine no longer takes for one, if that could be the effect of an earlier copy.
+    /// Handles a request that the state machine no longer classifies as a write, in case an earlier copy of it caused that.
     pub(super) fn answer_as_retry(&mut self, caller: Caller, is_conditional: bool) -> bool {
-        let is_known = matches!(self.deduplicate(caller, is_conditional), Novelty::Known);
-        let is_in_doubt = !is_known && self.has_unapplied_inheritance();
+        let is_known = matches!(self.deduplicate(caller, is_conditional), Dedup::Known);
+        let is_in_doubt = !is_known && self.has_unapplied_inherited_ops();
         if is_in_doubt {
             self.reject_for_now(caller);
         }
@@ -138,7 +139,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     #[inline]
-    fn deduplicate(&mut self, caller: Caller, is_conditional: bool) -> Novelty {
+    fn deduplicate(&mut self, caller: Caller, is_conditional: bool) -> Dedup {
         let service = self.executor.idle_service();
         self.sessions.deduplicate(&mut self.ctx, &self.state, &self.peers, service, caller, is_conditional)
     }
@@ -146,11 +147,11 @@ impl<M: StateMachine> Replica<M> {
     /// If the write is not new, its client gets a reply now or when it commits.
     pub(super) fn is_new_write(&mut self, caller: Caller, is_conditional: bool) -> bool {
         match self.deduplicate(caller, is_conditional) {
-            Novelty::New => return true,
-            Novelty::Known => {}
+            Dedup::New => return true,
+            Dedup::Known => {}
             // The session's first write may be among the inherited ops.
-            Novelty::UnknownSession if self.has_unapplied_inheritance() => self.reject_for_now(caller),
-            Novelty::UnknownSession => {
+            Dedup::UnknownSession if self.has_unapplied_inherited_ops() => self.reject_for_now(caller),
+            Dedup::UnknownSession => {
                 self.ctx.counters.requests_session_unknown += 1;
                 caller.reply(&mut self.ctx, &self.state, ReplyStatus::SessionUnknown, &[]);
             }
@@ -176,7 +177,7 @@ impl<M: StateMachine> Replica<M> {
             let unapplied = if surely_fits { 0 } else { scan() };
             (unapplied, surely_fits || fits(unapplied) || !machine.grows(command))
         };
-        let Some((unapplied, is_allowed)) = self.ctx.screen(decide) else {
+        let Some((unapplied, is_allowed)) = self.ctx.catch_panic(decide) else {
             self.reject_as_bad(caller);
             return false;
         };
@@ -185,7 +186,7 @@ impl<M: StateMachine> Replica<M> {
             return true;
         }
         // After a restart the inherited ops are the whole log, whose size says little about the state.
-        if self.reclaim_now() || self.has_unapplied_inheritance() {
+        if self.reclaim_now() || self.has_unapplied_inherited_ops() {
             self.reject_for_now(caller);
             return false;
         }
@@ -197,7 +198,7 @@ impl<M: StateMachine> Replica<M> {
         false
     }
 
-    fn has_unapplied_inheritance(&self) -> bool {
+    fn has_unapplied_inherited_ops(&self) -> bool {
         self.state.applied() < self.leader.view_start(&self.state).length
     }
 }

@@ -4,7 +4,7 @@ use electrode::types::OpNumber;
 
 use crate::core::executor::{self, Job, Read, ReadKind};
 use crate::core::large::RESULT_BYTES_MAX;
-use crate::core::sessions::fitting;
+use crate::core::sessions::empty_if_oversized;
 use crate::core::{Replica, Role, Warning};
 use crate::machine::StateMachine;
 use crate::wire::message::ReplyStatus;
@@ -14,13 +14,13 @@ const QUICK_JOB_NS: u64 = 2_000_000;
 
 impl<M: StateMachine> Replica<M> {
     /// From now on, ops, reads and snapshots wait for [`Self::start_job`].
-    pub(crate) fn lend_jobs(&mut self, polls_restores: bool) {
-        (self.ctx.lends_jobs, self.ctx.polls_restores) = (true, polls_restores);
+    pub(crate) fn enable_external_jobs(&mut self, polls_restores: bool) {
+        (self.ctx.external_jobs, self.ctx.polls_restores) = (true, polls_restores);
     }
 
     #[inline]
     pub(crate) fn has_job(&self) -> bool {
-        self.ctx.lends_jobs && self.executor.has_work(&self.state)
+        self.ctx.external_jobs && self.executor.has_work(&self.state)
     }
 
     /// Takes the state with its pending work, which may be none. Returns `None` while another job is running.
@@ -63,7 +63,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Call when the commit number has grown.
     pub(super) fn apply_committed(&mut self) {
-        while !self.ctx.lends_jobs
+        while !self.ctx.external_jobs
             && self.state.applied() < self.state.commit()
             && let Some(job) = self.fill_job()
         {
@@ -76,13 +76,13 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Whether reads are queued that no driver will take as a job.
-    pub(in crate::core) fn has_own_reads(&self) -> bool {
-        !self.ctx.lends_jobs && self.executor.queued_reads() > 0
+    pub(in crate::core) fn has_inline_reads(&self) -> bool {
+        !self.ctx.external_jobs && self.executor.queued_reads() > 0
     }
 
     /// Call when reads were queued.
     pub(in crate::core) fn run_reads(&mut self) {
-        if self.has_own_reads()
+        if self.has_inline_reads()
             && let Some(job) = self.fill_job()
         {
             job.read(&mut || true);
@@ -104,10 +104,10 @@ impl<M: StateMachine> Replica<M> {
             self.handshake.adopt_cluster_id(ctx, state, &mut self.peers, id);
         }
         for (request, snapshot) in results.snapshots.drain(..) {
-            if request.in_parts {
+            if request.is_streamed {
                 self.donor.on_taken(request.op, snapshot.op);
             }
-            executor::encode(ctx, snapshot, request.in_parts);
+            executor::encode(ctx, snapshot, request.is_streamed);
         }
         for (client, request, response) in results.writes.drain(..) {
             let response = response.map(|range| &results.bytes[range]);
@@ -138,7 +138,7 @@ impl<M: StateMachine> Replica<M> {
         let (caller, is_quick) = (read.caller, !self.is_machine_slow());
         let Self { ctx, state, .. } = self;
         self.deferred.discard(caller);
-        match (read.kind, result.map(|result| fitting(result, RESULT_BYTES_MAX))) {
+        match (read.kind, result.map(|result| empty_if_oversized(result, RESULT_BYTES_MAX))) {
             (ReadKind::Leader, None) => {
                 ctx.warn(Warning::QuestionPanicked);
                 caller.reply(ctx, state, ReplyStatus::BadRequest, &[]);
@@ -166,15 +166,15 @@ impl<M: StateMachine> Replica<M> {
     pub(in crate::core) fn adopt_membership(&mut self) {
         let Self { ctx, state, .. } = self;
         let service = self.executor.latest_service();
-        state.set_committed_voters(ctx, service.and_then(|service| service.electorate()));
-        if service.is_some_and(|service| state.learn_addresses(ctx, service.places().iter())) {
+        state.set_committed_voters(ctx, service.and_then(|service| service.voters()));
+        if service.is_some_and(|service| state.learn_addresses(ctx, service.addresses().iter())) {
             self.drop_removed();
         }
     }
 
     pub(in crate::core) fn drop_removed(&mut self) {
         self.peers.drop_removed(&mut self.ctx, &self.state);
-        self.fit_batches();
+        self.update_batch_limit();
     }
 
     /// Estimates the time until this replica has applied `op`.

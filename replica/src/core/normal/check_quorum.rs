@@ -21,7 +21,7 @@ impl CheckQuorum {
         self.ping_at
     }
 
-    /// A ping that was just sent says nothing yet.
+    /// Assumes a quorum until the first ping has had time to be answered.
     pub fn has_quorum(&self, now: u64, timeout: u64, heard_at: impl FnOnce() -> u64) -> bool {
         now < self.pinging_since.saturating_add(timeout / 8) || heard_at() >= self.pinging_since
     }
@@ -46,29 +46,29 @@ mod tests {
     use electrode::types::ReplicaId;
 
     use super::*;
-    use crate::core::{Context, Electorate, Peers, ReplicaConfig};
+    use crate::core::{Context, Peers, ReplicaConfig, Voters};
 
     const TIMEOUT: u64 = 800;
 
     /// When replica 0 last heard a quorum, given when it heard each of the others.
-    fn heard(others: &[u64]) -> u64 {
+    fn quorum_heard_at(others: &[u64]) -> u64 {
         let members = others.len() + 1;
         let mut peers = Peers::new(&Context::new(0, ReplicaConfig::new(ReplicaId(0), members, 1, 0)), true);
         peers.activities().skip(1).zip(others).for_each(|(activity, at)| activity.heard_at = *at);
-        peers.quorum_heard_at(Electorate::founders(members))
+        peers.quorum_heard_at(Voters::initial(members))
     }
 
     #[test]
-    fn the_leader_pings_before_it_gives_up() {
+    fn leader_pings_before_stepping_down() {
         let mut check = CheckQuorum::new(0, TIMEOUT);
         assert_eq!(check.tick(399, TIMEOUT, || 0), (false, false));
         assert_eq!(check.tick(400, TIMEOUT, || 0), (true, false));
         assert!(check.has_quorum(499, TIMEOUT, || 0), "there was no time for a response");
         assert!(!check.has_quorum(500, TIMEOUT, || 0));
-        assert!(check.has_quorum(500, TIMEOUT, || heard(&[500, 0, 0, 500])));
+        assert!(check.has_quorum(500, TIMEOUT, || quorum_heard_at(&[500, 0, 0, 500])));
         assert_eq!(check.tick(499, TIMEOUT, || 0), (false, false));
-        assert_eq!(check.tick(500, TIMEOUT, || heard(&[450, 0, 0, 0])), (true, false));
-        assert_eq!(check.tick(600, TIMEOUT, || heard(&[450, 0, 0, 550])), (false, false));
+        assert_eq!(check.tick(500, TIMEOUT, || quorum_heard_at(&[450, 0, 0, 0])), (true, false));
+        assert_eq!(check.tick(600, TIMEOUT, || quorum_heard_at(&[450, 0, 0, 550])), (false, false));
         assert_eq!(check.deadline(), 450 + 400);
         for now in [850, 950, 1050, 1150] {
             assert_eq!(check.tick(now, TIMEOUT, || 450), (true, false));
@@ -78,9 +78,9 @@ mod tests {
     }
 
     #[test]
-    fn a_single_voter_is_a_quorum() {
+    fn single_voter_is_quorum() {
         let mut check = CheckQuorum::new(0, 1);
-        assert_eq!(check.tick(1_000_000, 1, || heard(&[])), (false, false));
+        assert_eq!(check.tick(1_000_000, 1, || quorum_heard_at(&[])), (false, false));
         assert_eq!(check.deadline(), NEVER);
     }
 }

@@ -12,7 +12,7 @@ const BYTES_MAX: usize = 64 << 20;
 pub struct Deferred {
     queue: VecDeque<(Caller, Vec<u8>, Option<Conditions>)>,
     /// The requests in the queue that still need a reply.
-    open: BTreeSet<(u64, u64)>,
+    unanswered: BTreeSet<(u64, u64)>,
     bytes: usize,
 }
 
@@ -20,17 +20,17 @@ impl Deferred {
     /// Keeps one copy of each request. Returns false if the queue is full.
     pub fn push(&mut self, caller: Caller, command: &[u8], conditions: Option<&Conditions>) -> bool {
         let has_room = self.queue.len() < REQUESTS_MAX && self.bytes + command.len() <= BYTES_MAX;
-        if has_room && self.open.insert(caller.id()) {
+        if has_room && self.unanswered.insert(caller.id()) {
             self.bytes += command.len();
             self.queue.push_back((caller, command.to_vec(), conditions.copied()));
         }
         has_room
     }
 
-    /// The job has answered an earlier copy.
+    /// Drops a queued request, because the job has answered an earlier copy.
     #[inline]
     pub fn discard(&mut self, caller: Caller) {
-        self.open.remove(&caller.id());
+        self.unanswered.remove(&caller.id());
     }
 
     #[inline]
@@ -38,7 +38,7 @@ impl Deferred {
         loop {
             let (caller, command, conditions) = self.queue.pop_front()?;
             self.bytes -= command.len();
-            if self.open.remove(&caller.id()) {
+            if self.unanswered.remove(&caller.id()) {
                 return Some((caller, command, conditions));
             }
         }

@@ -6,7 +6,7 @@
 use electrode::types::{OpNumber, ReplicaId};
 
 use crate::core::service::Service;
-use crate::core::{Context, News, Warning};
+use crate::core::{Context, ReplicaEvent, Warning};
 use crate::machine::StateMachine;
 use crate::wire::peer::PeerMessage;
 
@@ -18,7 +18,7 @@ const WARNING_INTERVAL_NS: u64 = 60_000_000_000;
 
 /// Whether this replica differs from its leader.
 #[derive(Debug, Default)]
-pub struct Alarm {
+pub struct Divergence {
     /// The ops at which fingerprints and digests were found to differ.
     responses: Option<OpNumber>,
     state: Option<OpNumber>,
@@ -27,7 +27,7 @@ pub struct Alarm {
     has_warned: bool,
 }
 
-impl Alarm {
+impl Divergence {
     pub fn since(&self) -> Option<OpNumber> {
         self.responses.into_iter().chain(self.state).min()
     }
@@ -63,7 +63,7 @@ impl Alarm {
     pub fn on_states_differ(&mut self, ctx: &mut Context, leader: ReplicaId, op: OpNumber) {
         if self.state.is_none() {
             (self.state, self.has_warned) = (Some(op), true);
-            ctx.report(News::StateDiffers { leader, op });
+            ctx.report(ReplicaEvent::StateDiffers { leader, op });
         }
     }
 
@@ -74,7 +74,7 @@ impl Alarm {
 
     fn report_if_clear(&mut self, ctx: &mut Context) {
         if self.since().is_none() && std::mem::take(&mut self.has_warned) {
-            ctx.report(News::Converged);
+            ctx.report(ReplicaEvent::Converged);
         }
     }
 }
@@ -120,7 +120,7 @@ pub struct Bisection {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
     Nothing,
-    Ask(OpNumber),
+    Query(OpNumber),
     Found { agreed: OpNumber, differ: OpNumber },
 }
 
@@ -144,7 +144,7 @@ impl Bisection {
         };
         let first = self.agreed.next().max(oldest);
         if first < differ {
-            Step::Ask(OpNumber(first.0.midpoint(differ.0)))
+            Step::Query(OpNumber(first.0.midpoint(differ.0)))
         } else {
             Step::Found { agreed: self.agreed, differ }
         }
@@ -159,51 +159,54 @@ mod tests {
         OpNumber(op)
     }
 
-    /// Asks until it is found: from `odd` on they differ, and ops before `oldest` are forgotten.
-    fn found(bisection: &mut Bisection, last: u64, odd: u64, oldest: u64) -> (u64, u64, u32) {
-        let (mut asked, mut questions) = (last, 0);
+    /// Bisects replicas that differ from op `divergent` on and retain fingerprints from `oldest` on. Also
+    /// returns the number of queries.
+    fn bisect(bisection: &mut Bisection, last: u64, divergent: u64, oldest: u64) -> (u64, u64, u32) {
+        let (mut probe, mut queries) = (last, 0);
         loop {
-            match bisection.record(op(asked), Some(asked < odd), op(oldest)) {
-                Step::Ask(next) => {
+            match bisection.record(op(probe), Some(probe < divergent), op(oldest)) {
+                Step::Query(next) => {
                     assert!(next >= op(oldest) && next < op(last));
-                    (asked, questions) = (next.0, questions + 1);
+                    (probe, queries) = (next.0, queries + 1);
                 }
-                Step::Found { agreed, differ } => return (agreed.0, differ.0, questions),
-                Step::Nothing => panic!("{bisection:?} leads nowhere"),
+                Step::Found { agreed, differ } => return (agreed.0, differ.0, queries),
+                Step::Nothing => panic!("{bisection:?} makes no progress"),
             }
         }
     }
 
     #[test]
-    fn the_first_op_is_found_or_those_among_which_it_is() {
+    fn finds_first_divergent_op_or_range() {
         for last in 1..40 {
-            for odd in 1..=last {
+            for divergent in 1..=last {
                 for oldest in 0..=last {
-                    let (agreed, differ, questions) = found(&mut Bisection::default(), last, odd, oldest);
-                    let expected = if odd > oldest { (odd - 1, odd) } else { (0, oldest.max(1)) };
-                    assert_eq!((agreed, differ), expected, "{odd} of {oldest}..={last}");
-                    assert!(questions <= 6);
+                    let (agreed, differ, queries) =
+                        bisect(&mut Bisection::default(), last, divergent, oldest);
+                    let expected =
+                        if divergent > oldest { (divergent - 1, divergent) } else { (0, oldest.max(1)) };
+                    assert_eq!((agreed, differ), expected, "{divergent} of {oldest}..={last}");
+                    assert!(queries <= 6);
                 }
             }
         }
     }
 
     #[test]
-    fn the_search_begins_where_they_last_agreed() {
+    fn search_starts_at_last_agreement() {
         let mut bisection = Bisection::default();
         assert_eq!(bisection.record(op(1000), Some(true), op(0)), Step::Nothing);
-        let (agreed, differ, questions) = found(&mut bisection, 1008, 1003, 0);
+        let (agreed, differ, queries) = bisect(&mut bisection, 1008, 1003, 0);
         assert_eq!((agreed, differ), (1002, 1003));
-        assert!(questions <= 3);
+        assert!(queries <= 3);
     }
 
     #[test]
-    fn a_lost_answer_is_asked_for_again_at_the_leaders_next_word() {
+    fn next_broadcast_repeats_lost_query() {
         let mut bisection = Bisection::default();
-        let question = bisection.record(op(100), Some(false), op(0));
-        assert!(matches!(question, Step::Ask(_)));
-        assert_eq!(bisection.record(op(100), Some(false), op(0)), Step::Nothing, "said before");
-        assert_eq!(bisection.record(op(200), Some(false), op(0)), question);
-        assert_eq!(bisection.record(op(300), None, op(0)), question, "which this one has not applied");
+        let query = bisection.record(op(100), Some(false), op(0));
+        assert!(matches!(query, Step::Query(_)));
+        assert_eq!(bisection.record(op(100), Some(false), op(0)), Step::Nothing, "a duplicate");
+        assert_eq!(bisection.record(op(200), Some(false), op(0)), query);
+        assert_eq!(bisection.record(op(300), None, op(0)), query, "an unapplied op");
     }
 }

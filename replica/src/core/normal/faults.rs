@@ -6,7 +6,7 @@
 use electrode::types::OpNumber;
 
 use crate::core::executor::{Read, ReadKind};
-use crate::core::{Departure, Replica};
+use crate::core::{Replica, ViewChangeReason};
 use crate::machine::StateMachine;
 use crate::wire::message::{ClientReply, ReplyStatus};
 
@@ -23,7 +23,7 @@ impl<M: StateMachine> Replica<M> {
     pub(crate) fn on_read_failed(&mut self, cause: &str) {
         self.ctx.failure = Some(format!("a read failed: {cause}. This replica leads only if no other can"));
         self.backlog.on_fault(&mut self.ctx, &self.state, &self.peers);
-        self.step_aside();
+        self.try_step_down();
     }
 
     pub(super) fn deliver_failed_read(&mut self, read: &Read, cause: &str) {
@@ -38,20 +38,20 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// A snapshot for a member or a backup has failed, or the driver has given up on the `stalled` one.
-    pub(crate) fn on_donation_failed(&mut self, now: u64, stalled: Option<OpNumber>) {
+    pub(crate) fn on_outgoing_snapshot_failed(&mut self, now: u64, stalled: Option<OpNumber>) {
         self.on_snapshot_failed(now);
         self.donor.abandon(stalled);
         self.backlog.on_fault(&mut self.ctx, &self.state, &self.peers);
-        self.step_aside();
+        self.try_step_down();
     }
 
-    /// A leader hands over, if a healthy voter is ready.
-    pub(super) fn step_aside(&mut self) {
+    /// Transfers leadership if a healthy voter is ready.
+    pub(super) fn try_step_down(&mut self) {
         if let Some(view) = self.successor_view(None)
             && !self.peers[self.state.leader_of(view)].is_backlogged(&self.ctx)
         {
             self.ctx.counters.steps_down += 1;
-            self.leave_for(view, Departure::Handover);
+            self.leave_for(view, ViewChangeReason::Handover);
         }
     }
 }

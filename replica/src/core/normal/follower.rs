@@ -1,8 +1,8 @@
 //! The follower applies what its leader ordered, and requests what is missing.
 //!
 //! The fast path has already logged and acknowledged each batch. The follower reports a gap at once. If it knows of ops that
-//! do not arrive, it says so at growing intervals, and the leader decides by the round-trip time whether they are lost. The leader of
-//! an older release needs a request for each portion.
+//! do not arrive, it requests them at growing intervals, and the leader decides by the round-trip time
+//! whether they are lost. The leader of an older release needs a request for each range of ops.
 
 use std::ops::RangeInclusive;
 
@@ -12,7 +12,7 @@ use super::divergence::{Bisection, Step};
 use crate::core::log::LogEntry;
 use crate::core::plant::Plant;
 use crate::core::transfer::{Chunk, ChunkResult, Download};
-use crate::core::{Context, Intent, NEVER, News, Replica, Role, State};
+use crate::core::{Context, Intent, NEVER, Replica, ReplicaEvent, Role, State};
 use crate::machine::StateMachine;
 use crate::wire::compat::STREAMS_LOG;
 use crate::wire::peer::PeerMessage;
@@ -22,7 +22,7 @@ pub struct Follower {
     /// The highest commit number heard, which may be beyond the log.
     leader_commit: OpNumber,
     /// The highest op known to exist.
-    exists: OpNumber,
+    highest_known: OpNumber,
     /// The last op of the first gap.
     gap_end: OpNumber,
     /// The last op of the open request, or 0.
@@ -60,18 +60,18 @@ impl Follower {
         (self.retry_ns, self.retry_at) = (ctx.config.repair_retry_ns, ctx.now + ctx.config.repair_retry_ns);
     }
 
-    /// Requests the first portion of what is missing, if anything is.
+    /// Requests the first range of missing ops, if any.
     fn request_missing(&mut self, ctx: &mut Context, state: &State) {
         let have = state.last_op();
         self.retry_at = ctx.now + self.retry_ns;
-        if self.exists <= have {
+        if self.highest_known <= have {
             (self.retry_at, self.retry_ns, self.requested) = (NEVER, ctx.config.repair_retry_ns, OpNumber(0));
             self.download = None;
         } else if let Some(download) = &mut self.download {
             download.request(ctx, state.leader());
         } else {
             // A request must not include the batches that wait behind a gap.
-            let end = if self.gap_end > have { self.gap_end } else { self.exists };
+            let end = if self.gap_end > have { self.gap_end } else { self.highest_known };
             self.requested = end.min(OpNumber(have.0 + ctx.config.repair_ops));
             ctx.counters.repairs_asked += 1;
             ctx.send(
@@ -86,9 +86,9 @@ impl Follower {
         if oldest <= state.last_op().next() {
             ctx.ignore();
         } else if self.download.is_none() {
-            ctx.report(News::CatchesUp { have: state.last_op() });
-            (self.download, self.exists) =
-                (Some(Download::new(ctx)), self.exists.max(OpNumber(oldest.0 - 1)));
+            ctx.report(ReplicaEvent::CatchesUp { have: state.last_op() });
+            (self.download, self.highest_known) =
+                (Some(Download::new(ctx)), self.highest_known.max(OpNumber(oldest.0 - 1)));
             self.reset_backoff(ctx);
             self.request_missing(ctx, state);
         }
@@ -121,7 +121,7 @@ impl<M: StateMachine> Replica<M> {
         let follower = &mut self.follower;
         if follower.retry_at != NEVER {
             let is_answered = follower.requested > OpNumber(0) && last >= follower.requested;
-            if last >= follower.exists
+            if last >= follower.highest_known
                 || (is_answered && !self.peers[self.state.leader()].supports(STREAMS_LOG))
             {
                 follower.request_missing(&mut self.ctx, &self.state);
@@ -140,9 +140,9 @@ impl<M: StateMachine> Replica<M> {
         if view != state.view() || !state.is_follower() {
             return ctx.ignore();
         }
-        (follower.leader_commit, follower.exists) =
-            (follower.leader_commit.max(commit), follower.exists.max(commit));
-        if follower.exists > state.last_op() && follower.retry_at == NEVER {
+        (follower.leader_commit, follower.highest_known) =
+            (follower.leader_commit.max(commit), follower.highest_known.max(commit));
+        if follower.highest_known > state.last_op() && follower.retry_at == NEVER {
             // The Prepare may only have been overtaken, or may wait in the kernel log.
             follower.retry_at = ctx.now + follower.retry_ns;
         }
@@ -163,7 +163,7 @@ impl<M: StateMachine> Replica<M> {
         if !self.state.is_follower() {
             return self.ctx.ignore();
         }
-        self.follower.exists = self.follower.exists.max(seen);
+        self.follower.highest_known = self.follower.highest_known.max(seen);
         if self.peers[self.state.leader()].supports(STREAMS_LOG) {
             (self.follower.gap_end, self.follower.requested) = (seen, seen);
             self.follower.reset_backoff(&self.ctx);
@@ -188,7 +188,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// How many requested ops this follower still waits for.
-    pub(crate) fn ops_asked_for(&self) -> Option<u64> {
+    pub(crate) fn requested_ops(&self) -> Option<u64> {
         self.follower.requested.0.checked_sub(self.state.last_op().0).filter(|ops| *ops > 0)
     }
 
@@ -233,26 +233,26 @@ impl<M: StateMachine> Replica<M> {
             return self.ctx.ignore();
         };
         let equal = service.fingerprint(op).map(|ours| ours == theirs);
-        if self.alarm.poll_responses(&mut self.ctx) {
+        if self.divergence.poll_responses(&mut self.ctx) {
             self.follower.bisection = Bisection::after(op);
             if equal == Some(true) {
-                self.alarm.on_responses_agree(&mut self.ctx, op);
+                self.divergence.on_responses_agree(&mut self.ctx, op);
             }
             return;
         }
         match self.follower.bisection.record(op, equal, oldest.max(service.oldest_fingerprint())) {
             Step::Nothing => {}
-            Step::Ask(op) => self.ctx.send(leader, PeerMessage::AskFingerprint { op }),
+            Step::Query(op) => self.ctx.send(leader, PeerMessage::AskFingerprint { op }),
             Step::Found { agreed, differ } => {
                 self.follower.bisection = Bisection::after(op.max(differ));
-                self.alarm.on_responses_differ(&mut self.ctx, leader, agreed, differ);
+                self.divergence.on_responses_differ(&mut self.ctx, leader, agreed, differ);
             }
         }
     }
 
     /// A follower that started from a snapshot has not seen the op that determines the cluster ID.
     pub(in crate::core) fn request_cluster_id(&mut self) {
-        if self.state.past().founding() == 0 {
+        if self.state.meta().cluster_id() == 0 {
             self.ctx.send(self.state.leader(), PeerMessage::Founding { number: 0, answers: 0, asks: true });
         }
     }

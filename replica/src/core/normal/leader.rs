@@ -8,7 +8,7 @@ use super::divergence::{Announcer, fingerprint};
 use crate::core::log::LogEntry;
 use crate::core::peers::{Missing, resend};
 use crate::core::plant::Plant;
-use crate::core::{Action, Context, Departure, NEVER, Replica, State};
+use crate::core::{Action, Context, NEVER, Replica, State, ViewChangeReason};
 use crate::machine::StateMachine;
 use crate::wire::peer::{PeerMessage, ViewStart};
 
@@ -186,7 +186,7 @@ impl<M: StateMachine> Replica<M> {
         state.append(entry.clone()).expect("the batch is numbered to continue the log");
         self.pipeline.on_sent(ctx.now, last);
         self.reads.lease.on_sent(ctx.now, last);
-        self.stages.queued.note(ctx.now.saturating_sub(queued_at));
+        self.latencies.queued.record(ctx.now.saturating_sub(queued_at));
         leader.notices_saved = leader.notices_saved.saturating_add((leader.notice_at != NEVER).into());
         if self.peers.on_broadcast(ctx, &entry) {
             leader.on_broadcast(ctx);
@@ -218,7 +218,7 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         self.election.reset_backoff();
-        self.pipeline.on_commit(ctx.now, state.commit(), &mut self.stages);
+        self.pipeline.on_commit(ctx.now, state.commit(), &mut self.latencies);
         leader.schedule_commit_notice(ctx);
         self.apply_committed();
         self.answer_reads(self.state.applied(), None);
@@ -331,11 +331,11 @@ impl<M: StateMachine> Replica<M> {
         // Of two voters, neither could start the next view, and the other may need this one to recover.
         if (is_isolated || self.is_stalled()) && voters.size() > 2 {
             self.ctx.counters.steps_down += 1;
-            self.leave_for(self.state.next_view(), Departure::Alone);
+            self.leave_for(self.state.next_view(), ViewChangeReason::Alone);
         } else if let load = self.machine_load()
             && (load.is_hung || load.is_failing)
         {
-            self.step_aside();
+            self.try_step_down();
         } else {
             self.state_check_tick();
         }

@@ -14,7 +14,7 @@ mod store;
 
 pub use admission::Quota;
 pub use deferred::Deferred;
-pub use divergence::Alarm;
+pub use divergence::Divergence;
 pub use follower::Follower;
 pub use leader::Leader;
 pub use state_check::StateCheck;

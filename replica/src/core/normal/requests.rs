@@ -2,21 +2,21 @@
 
 use std::net::SocketAddr;
 
-use electrode::endpoint::Rests;
+use electrode::endpoint::Validity;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 use crate::core::executor::{Read, ReadKind};
-use crate::core::read::{Asked, cache_entry, is_query};
+use crate::core::read::{CacheFill, cache_entry, is_query};
 use crate::core::service::Service;
 use crate::core::sessions::Caller;
 use crate::core::{Replica, Role};
-use crate::machine::{Changes, StateMachine, Verb};
+use crate::machine::{Invalidations, RequestKind, StateMachine};
+use crate::wire::address::MemberAddress;
 use crate::wire::cancellation::Cancellation;
 use crate::wire::message::{
-    COPY_HEADER_BYTES, ClientReply, ClientRequest, Conditions, CopyPart, GetCopy, Have, LOCAL, Packet, Part,
-    READ, ReplyStatus,
+    CHUNK_HEADER_BYTES, ClientReply, ClientRequest, Conditions, Fragment, FragmentAck, LOCAL, Packet, READ,
+    ReplyStatus, SnapshotChunk, SnapshotRequest,
 };
-use crate::wire::place::Place;
 
 /// Member addresses in the response to a leader query. They keep it within three times the size of the query.
 const ADDRESSES_PER_QUERY: usize = 3;
@@ -28,8 +28,8 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// A fragment of a client's request arrived.
-    pub fn on_part(&mut self, now: u64, from: SocketAddr, part: Part<'_>) {
-        self.route_part(now, from, part, None);
+    pub fn on_part(&mut self, now: u64, from: SocketAddr, part: Fragment<'_>) {
+        self.route_fragment(now, from, part, None);
     }
 
     /// Handles a conditional write or a fragment of one. Returns false for any other datagram.
@@ -38,7 +38,7 @@ impl<M: StateMachine> Replica<M> {
             Some((conditions, Packet::Request(request))) => {
                 self.route_request(now, from, request, Some(&conditions))
             }
-            Some((conditions, Packet::Part(part))) => self.route_part(now, from, part, Some(&conditions)),
+            Some((conditions, Packet::Part(part))) => self.route_fragment(now, from, part, Some(&conditions)),
             _ => return false,
         }
         true
@@ -53,7 +53,7 @@ impl<M: StateMachine> Replica<M> {
     ) {
         self.ctx.advance(now);
         self.ctx.counters.requests += 1;
-        let (caller, command) = (Caller::of(from, request), request.command);
+        let (caller, command) = (Caller::new(from, request), request.command);
         if !self.read_stale(caller, command) {
             self.route(caller, command, conditions, true);
         }
@@ -82,7 +82,13 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    fn route_part(&mut self, now: u64, from: SocketAddr, part: Part<'_>, conditions: Option<&Conditions>) {
+    fn route_fragment(
+        &mut self,
+        now: u64,
+        from: SocketAddr,
+        part: Fragment<'_>,
+        conditions: Option<&Conditions>,
+    ) {
         self.ctx.advance(now);
         let caller =
             Caller { address: from, client: part.client, request: part.request, attempt: part.attempt };
@@ -112,13 +118,13 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// A client requests more of a large result, or asks who leads.
-    pub fn on_have(&mut self, now: u64, from: SocketAddr, have: Have) {
+    pub fn on_have(&mut self, now: u64, from: SocketAddr, have: FragmentAck) {
         self.ctx.advance(now);
         let (caller, have) = (
             Caller { address: from, client: have.client, request: have.request, attempt: 0 },
             have.have as usize,
         );
-        if caller.request == Have::LEADER_QUERY {
+        if caller.request == FragmentAck::LEADER_QUERY {
             self.on_leader_query(caller, have);
         } else if !self.state.is_leader() {
             self.reject_as_non_leader(caller);
@@ -131,26 +137,26 @@ impl<M: StateMachine> Replica<M> {
     fn on_leader_query(&mut self, caller: Caller, known: usize) {
         if self.state.is_normal() {
             let wanted = self
-                .places()
+                .addresses()
                 .iter()
-                .filter(|place| place.member == self.state.leader() || place.member.index() >= known);
-            let result: Vec<u8> = wanted.take(ADDRESSES_PER_QUERY).flat_map(Place::bytes).collect();
+                .filter(|entry| entry.member == self.state.leader() || entry.member.index() >= known);
+            let result: Vec<u8> = wanted.take(ADDRESSES_PER_QUERY).flat_map(MemberAddress::bytes).collect();
             let reply = caller.response(&self.state, ReplyStatus::NotLeader, &result);
             self.ctx.send_datagram(caller.address, reply.encoded_bytes(), |out| reply.encode(out));
         }
     }
 
     /// A client requests a chunk of a backup.
-    pub fn on_get_copy(&mut self, now: u64, from: SocketAddr, question: GetCopy) {
+    pub fn on_get_copy(&mut self, now: u64, from: SocketAddr, request: SnapshotRequest) {
         self.ctx.advance(now);
         if !self.state.has_log() {
             return self.ctx.ignore();
         }
         if self.donor.has_failed(now) || self.backlog.load(now).is_hung {
-            let refusal = CopyPart::refusal(question.nonce);
-            return self.ctx.send_datagram(from, COPY_HEADER_BYTES, |out| refusal.encode(out));
+            let refusal = SnapshotChunk::refusal(request.nonce);
+            return self.ctx.send_datagram(from, CHUNK_HEADER_BYTES, |out| refusal.encode(out));
         }
-        self.donor.on_get_copy(&mut self.ctx, &self.state, &mut self.executor, from, question);
+        self.donor.on_get_copy(&mut self.ctx, &self.state, &mut self.executor, from, request);
     }
 
     /// Handles a complete request at the leader. Returns whether it is a write that the client will retry.
@@ -165,32 +171,34 @@ impl<M: StateMachine> Replica<M> {
         // Client 0 is the leader itself.
         let is_valid =
             caller.request != 0 && caller.client != 0 && command.len() <= self.ctx.config.command_bytes_max();
-        let asked = if caller.request & READ == 0 { Verb::Write } else { Verb::Read };
-        let is_write = is_valid && asked == Verb::Write;
+        let declared = if caller.request & READ == 0 { RequestKind::Write } else { RequestKind::Read };
+        let is_write = is_valid && declared == RequestKind::Write;
         if is_write && caller.attempt == Cancellation::ATTEMPT && command.is_empty() {
             self.cancel_write(caller, conditions.is_some());
             return false;
         }
         let (machine, version) = (self.executor.idle_service().machine(), self.protocol_version());
-        let classify =
-            || Some((machine.check(command, asked)?, machine.required_protocol_version(command) > version));
-        let (verb, is_too_new) = self.ctx.screen(classify).flatten().filter(|_| is_valid).unzip();
-        match verb {
-            None | Some(Verb::Read) if is_write && self.answer_as_retry(caller, conditions.is_some()) => {}
-            Some(verb) if is_too_new == Some(true) => {
+        let classify = || {
+            Some((machine.check(command, declared)?, machine.required_protocol_version(command) > version))
+        };
+        let (kind, is_too_new) = self.ctx.catch_panic(classify).flatten().filter(|_| is_valid).unzip();
+        match kind {
+            None | Some(RequestKind::Read)
+                if is_write && self.answer_as_retry(caller, conditions.is_some()) => {}
+            Some(kind) if is_too_new == Some(true) => {
                 // A leader that missed the upgrade can have inherited the write.
-                if verb == Verb::Read || self.is_new_write(caller, conditions.is_some()) {
+                if kind == RequestKind::Read || self.is_new_write(caller, conditions.is_some()) {
                     self.reject_as_bad(caller);
                 }
             }
             // A read would bypass the conditions, and would never admit its successor.
-            Some(Verb::Read) if conditions.is_some() => self.reject_as_bad(caller),
-            Some(Verb::Read)
+            Some(RequestKind::Read) if conditions.is_some() => self.reject_as_bad(caller),
+            Some(RequestKind::Read)
                 if self.is_machine_slow() && (self.reads.has(caller) || self.executor.has_read(caller)) => {}
-            Some(Verb::Read) if self.reads.push(&mut self.ctx, &self.state, caller, command) => {}
-            Some(Verb::Read) => self.reject_for_now(caller),
+            Some(RequestKind::Read) if self.reads.push(&mut self.ctx, &self.state, caller, command) => {}
+            Some(RequestKind::Read) => self.reject_for_now(caller),
             // A write with a read's number would make its session skip the numbers in between.
-            Some(Verb::Write) if asked == Verb::Write => {
+            Some(RequestKind::Write) if declared == RequestKind::Write => {
                 return self.serve_write(caller, command, conditions);
             }
             _ => self.reject_as_bad(caller),
@@ -218,7 +226,7 @@ impl<M: StateMachine> Replica<M> {
     pub(in crate::core) fn reject_for_now(&mut self, caller: Caller) {
         let is_stalled =
             self.ctx.now >= self.pipeline.stalled_since().saturating_add(self.ctx.config.leader_timeout_ns);
-        let reason = if is_stalled { ClientReply::ALONE } else { ClientReply::BUSY };
+        let reason = if is_stalled { ClientReply::NO_QUORUM } else { ClientReply::BUSY };
         self.ctx.counters.requests_try_again += 1;
         caller.reply(
             &mut self.ctx,
@@ -238,7 +246,7 @@ impl<M: StateMachine> Replica<M> {
             && state.is_loaded()
             && let Some((ready, machine)) = self.executor.reads()
             && (ready.len() as u64) < ctx.config.window_ops
-            && ctx.screen(|| is_query(machine, state, query)) == Some(true)
+            && ctx.catch_panic(|| is_query(machine, state, query)) == Some(true)
         {
             let (query, time_ms) = (ctx.payloads.copy(query), self.time.extrapolated_ms(ctx.now));
             ready.push_back(Read { kind: ReadKind::Stale, caller, query, time_ms });
@@ -261,7 +269,7 @@ impl<M: StateMachine> Replica<M> {
             self.reads.quorum.release(&mut self.ctx, &self.state, ready, time_ms);
             self.run_reads();
         }
-        self.reads.quorum.ask(&mut self.ctx, &self.state);
+        self.reads.quorum.send_query(&mut self.ctx, &self.state);
     }
 
     /// Reads stay in their bounded queue while the leader's earlier ones wait for the state machine.
@@ -335,58 +343,64 @@ impl<M: StateMachine> Replica<M> {
 /// The kernel read cache, which the driver maintains.
 impl<M: StateMachine> Replica<M> {
     /// Whether there are fills or invalidations to take.
-    pub fn has_news_for_kernel(&self) -> bool {
-        self.executor.service().is_some_and(Service::has_changed) || self.reads.cache.has_pending()
+    pub fn has_cache_updates(&self) -> bool {
+        self.executor.service().is_some_and(Service::has_invalidations) || self.reads.cache.has_pending()
     }
 
     /// Takes the reads to cache.
-    pub fn take_questions(&mut self) -> Vec<Asked> {
+    pub fn take_cache_fills(&mut self) -> Vec<CacheFill> {
         self.reads.cache.take_pending()
     }
 
     /// Appends the current response to an encoded read, and returns its cache key. `None` if it cannot be cached.
-    pub fn repeat(&self, question: &[u8], answer: &mut Vec<u8>) -> Option<Rests> {
-        cache_entry(&self.state, self.executor.service()?, self.peers.client_result_bytes(), question, answer)
+    pub fn cacheable_response(&self, request: &[u8], response: &mut Vec<u8>) -> Option<Validity> {
+        cache_entry(
+            &self.state,
+            self.executor.service()?,
+            self.peers.client_result_bytes(),
+            request,
+            response,
+        )
     }
 
     /// Takes a write by the client that this follower redirected last, and the response that fits any write.
-    pub fn take_referral(&mut self) -> Option<(Asked, Vec<u8>)> {
+    pub fn take_redirect(&mut self) -> Option<(CacheFill, Vec<u8>)> {
         self.reads.cache.take_redirect(&self.ctx, &self.state)
     }
 
     /// Sets whether the kernel read cache is available, which depends on the keys.
-    pub(crate) fn set_kernel_reads(&mut self, on: bool) {
-        self.ctx.config.kernel_answers = on;
-        self.take_questions();
+    pub(crate) fn set_kernel_reads(&mut self, enabled: bool) {
+        self.ctx.config.kernel_answers = enabled;
+        self.take_cache_fills();
     }
 
     /// Starts or stops collecting invalidations.
-    pub fn watch_changes(&mut self, on: bool) {
-        self.executor.service_mut().into_iter().for_each(|service| service.watch_changes(on));
+    pub fn track_invalidations(&mut self, enabled: bool) {
+        self.executor.service_mut().into_iter().for_each(|service| service.track_invalidations(enabled));
     }
 
-    /// Replaces `changes` with the invalidations since the last call.
-    pub fn take_changes(&mut self, changes: &mut Changes) {
+    /// Replaces `invalidations` with the invalidations since the last call.
+    pub fn take_invalidations(&mut self, invalidations: &mut Invalidations) {
         match self.executor.service_mut() {
-            Some(service) => service.take_changes(changes),
-            None => changes.clear(),
+            Some(service) => service.take_invalidations(invalidations),
+            None => invalidations.clear(),
         }
     }
 
     /// A fill found no free slot. Returns whether to continue with the others.
-    pub fn on_crowded(&mut self) -> bool {
+    pub fn on_cache_collision(&mut self) -> bool {
         self.reads.cache.on_collision()
     }
 
-    /// This many entries were invalidated before their first hit.
-    pub fn on_forgotten(&mut self, now: u64, answers: usize) {
-        if answers > 0 && self.state.is_leader() {
-            self.reads.cache.on_invalidated(now, answers);
+    /// Records that `entries` entries were invalidated before their first hit.
+    pub fn on_cache_invalidated(&mut self, now: u64, entries: usize) {
+        if entries > 0 && self.state.is_leader() {
+            self.reads.cache.on_invalidated(now, entries);
         }
     }
 
     /// The cache had a hit, so the lease is in use.
-    pub fn on_repeated(&mut self) {
+    pub fn on_cache_hit(&mut self) {
         self.reads.lease.mark_used();
         self.reads.cache.on_hit();
     }

@@ -16,7 +16,7 @@ use crate::machine::StateMachine;
 use crate::wire::batch::BatchEntry;
 use crate::wire::peer::{PeerMessage, StateReport};
 
-/// The least heartbeats between two rounds, and those while nothing changes.
+/// The minimum number of heartbeats between two rounds, and the number while the state is unchanged.
 const HEARTBEATS: u64 = 20;
 const IDLE_HEARTBEATS: u64 = 200;
 /// The pause after a round, in multiples of the time that it held up commands, and of the time that it hashed.
@@ -92,7 +92,7 @@ impl<M: StateMachine> Replica<M> {
         check.pause_ns = check.pause_ns.max(hash_ns.saturating_mul(PAUSE_PER_HASH));
         (check.is_hashing, check.last_at) = (false, ctx.now);
         let Some(report) = report.filter(|report| report.op == check.op) else { return };
-        let report = StateReport { has_alarm: self.alarm.since().is_some(), ..report };
+        let report = StateReport { has_alarm: self.divergence.since().is_some(), ..report };
         let targets = self.peers.matching(|peer| peer.start_id() != 0).without(ctx.config.me);
         for to in targets.iter().filter(|to| state.is_leader() || *to == state.leader()) {
             ctx.send(to, PeerMessage::StateReport(report));
@@ -113,13 +113,13 @@ impl<M: StateMachine> Replica<M> {
         };
         if own.digest != theirs.digest {
             if state.is_follower() {
-                self.alarm.on_states_differ(ctx, from, own.op);
+                self.divergence.on_states_differ(ctx, from, own.op);
             }
             return;
         }
-        self.alarm.on_states_agree(ctx);
+        self.divergence.on_states_agree(ctx);
         if own.history == theirs.history {
-            return self.alarm.on_responses_agree(ctx, own.op);
+            return self.divergence.on_responses_agree(ctx, own.op);
         }
         // The chain restarts only after the follower has named the op. An older release would not restart it.
         let is_supported = self

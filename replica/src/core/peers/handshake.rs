@@ -1,4 +1,4 @@
-//! Which process of each peer is admitted, and when the [handshake](crate::core::identity) is repeated.
+//! Tracks which process of each peer is admitted, and repeats the [handshake](crate::core::identity) when needed.
 //!
 //! The cluster ID is a hash of the first committed op. It tells a directory of an earlier group with the same configuration from a
 //! lost one. Before the first op there is nothing to lose. A group that starts from a backup takes its ID from the backup (D14).
@@ -34,7 +34,7 @@ pub(super) struct Admission {
     /// A committed op that it has acknowledged. Unlike its progress, this outlasts the view.
     pub held: OpNumber,
     refuses_us: bool,
-    /// The operator knows that this replica refuses it.
+    /// The refusal of this peer has been logged.
     is_reported: bool,
     /// It has reported another cluster ID.
     pub is_foreign: bool,
@@ -48,7 +48,7 @@ impl Admission {
 
 impl Peer {
     /// Whether any incarnation of this replica has met the member.
-    pub fn was_met(&self) -> bool {
+    pub fn is_known(&self) -> bool {
         self.identity.storage_id != 0
     }
 
@@ -121,14 +121,14 @@ impl Handshake {
     }
 
     /// Whether a message is from or for a learner, although it concerns only voters (L13).
-    pub fn is_out_of_turn(
+    pub fn violates_learner_role(
         &self,
         ctx: &Context,
         state: &State,
         from: ReplicaId,
         message: &PeerMessage,
     ) -> bool {
-        let [by_voter, to_voter] = message.among_voters();
+        let [by_voter, to_voter] = message.requires_voter();
         let version = compat::version_of(message.view().unwrap_or_default().max(state.view()));
         let all_take_part = self.observed_version.max(version).has_dynamic_voters();
         (by_voter && !state.may_be_voter(from) || to_voter && !state.may_be_voter(ctx.config.me))
@@ -139,7 +139,9 @@ impl Handshake {
     /// start needs all initial voters. Once voters can change, initial voters without state only follow.
     pub fn may_start(&self, ctx: &Context, state: &State, peers: &Peers) -> bool {
         !(self.observed_version.has_dynamic_voters() && state.role() == Role::Forming)
-            && (!ctx.config.begins_with_all || self.group_exists || peers.unmet_founders(ctx).is_empty())
+            && (!ctx.config.begins_with_all
+                || self.group_exists
+                || peers.unseen_initial_voters(ctx).is_empty())
     }
 
     pub fn deadline(&self) -> u64 {
@@ -147,7 +149,7 @@ impl Handshake {
     }
 
     /// Restarts the Hello backoff.
-    pub fn greet_within(&mut self, ctx: &Context, delay_ns: u64) {
+    pub fn schedule_hello(&mut self, ctx: &Context, delay_ns: u64) {
         (self.hello_at, self.hello_interval_ns) =
             (self.hello_at.min(ctx.now + delay_ns), ctx.config.hello_ns);
     }
@@ -174,7 +176,7 @@ impl Handshake {
     /// Keeps repeating the handshake with a member, even if an earlier process of it is admitted.
     pub fn retry(&mut self, ctx: &Context, peers: &mut Peers, member: ReplicaId) {
         if !std::mem::replace(&mut peers[member].identity.is_pending, true) {
-            self.greet_within(ctx, ctx.config.hello_ns);
+            self.schedule_hello(ctx, ctx.config.hello_ns);
         }
     }
 
@@ -189,8 +191,8 @@ impl Handshake {
 
     /// Stores `id` unless it is 0 or the replica has one, then disconnects the members of other clusters.
     pub fn adopt_cluster_id(&mut self, ctx: &mut Context, state: &mut State, peers: &mut Peers, id: u64) {
-        if id != 0 && state.past().founding() == 0 {
-            state.update_past(ctx, |past| past.be_of(id));
+        if id != 0 && state.meta().cluster_id() == 0 {
+            state.update_meta(ctx, |meta| meta.set_cluster_id(id));
             ctx.broadcast(&PeerMessage::Founding { number: id, answers: 0, asks: false });
         }
         for member in peers.matching(|peer| peer.is_foreign(state, peer.admitted.number)).iter() {
@@ -214,10 +216,10 @@ impl Handshake {
 }
 
 impl Peers {
-    pub fn unmet_founders(&self, ctx: &Context) -> ReplicaSet {
+    pub fn unseen_initial_voters(&self, ctx: &Context) -> ReplicaSet {
         ReplicaSet::all(ctx.config.members)
             .without(self.me)
-            .intersection(self.matching(|peer| !peer.was_met()))
+            .intersection(self.matching(|peer| !peer.is_known()))
     }
 
     /// From now on, only this process of the member counts. One that `is_provisional` can promise nothing yet. It is not stored until
@@ -259,18 +261,18 @@ impl Peers {
         storage_id: u32,
         start: KnownStart,
     ) {
-        if storage_id != 0 && state.past().fenced().contains(peer) {
+        if storage_id != 0 && state.meta().fenced().contains(peer) {
             // Only a replacement gets here. The fence goes before the storage ID changes, or a crash would fence the replacement.
-            state.update_past(ctx, |past| past.set_fenced(past.fenced().without(peer)));
+            state.update_meta(ctx, |meta| meta.set_fenced(meta.fenced().without(peer)));
         }
         if std::mem::replace(&mut self[peer].identity.storage_id, storage_id) != storage_id {
             ctx.push(Action::SaveMember { peer, born: storage_id });
         }
-        let known = state.past().starts.of_peer(peer, state.past().met(peer));
+        let known = state.meta().starts.of_peer(peer, state.meta().peer_incarnation(peer));
         if (known.incarnation, known.id) != (start.incarnation, start.id) {
-            state.update_past(ctx, |past| {
-                past.meet(peer, start.incarnation);
-                past.starts.set_peer(peer, start);
+            state.update_meta(ctx, |meta| {
+                meta.set_peer_incarnation(peer, start.incarnation);
+                meta.starts.set_peer(peer, start);
             });
         }
     }
@@ -312,7 +314,7 @@ impl Peers {
     /// Forgets the acknowledgements and removals that a recovery may have given up.
     pub fn forget_timeline(&mut self, ctx: &mut Context, state: &State) {
         self.reset_activity(ctx, state);
-        ctx.removed = state.past().places.removed().without(self.me);
+        ctx.removed = state.meta().addresses.removed().without(self.me);
         for (member, peer) in (0..).map(ReplicaId).zip(&mut self.records) {
             (peer.identity.held, peer.is_removed) = (OpNumber(0), ctx.removed.contains(member));
         }
@@ -330,14 +332,14 @@ impl Peers {
         // The peer may have been restarted to correct its configuration.
         let is_outdated = incarnation < self[by].admitted.number && self[by].start_id() == 0;
         // A fenced directory may know of a removal that the group has given up.
-        let is_fenced = !self[by].is_admitted() && state.past().timeline.fences(by);
+        let is_fenced = !self[by].is_admitted() && state.meta().timeline.fences(by);
         if is_outdated || is_fenced && reason != Refusal::REPEATED || self[by].is_foreign(state, incarnation)
         {
             return ctx.ignore();
         }
         let mine = ctx.config.incarnation;
         if let Refusal::Restarted { known } = reason {
-            // Any voter's word is enough, at any time (D6, L11).
+            // A refusal by any voter is final, at any time (D6, L11).
             let is_incarnation = known <= compat::INCARNATION_MAX;
             let is_duplicate =
                 is_incarnation && (known > mine || self[by].start_id() != 0) && self[by].is_admitted();
@@ -348,7 +350,7 @@ impl Peers {
                 && state.role() != Role::Forming
             {
                 // An older release admits only a higher incarnation, which the next start then takes.
-                state.update_past(ctx, |past| past.skip_incarnations(known));
+                state.update_meta(ctx, |meta| meta.skip_incarnations(known));
             }
             let fatal = if is_duplicate {
                 Fatal::Replaced { by, life: known, mine }

@@ -1,4 +1,4 @@
-//! What members report about themselves: clock, memory limit, path MTU, lease grant and protocol version.
+//! Peer info: each member's clock, memory limit, path MTU, lease grant and protocol version.
 //!
 //! A member reports during the handshake, with its vote, and periodically to its leader.
 //!
@@ -10,11 +10,11 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
 use super::{Incarnation, Peer, Peers};
 use crate::core::context::Context;
-use crate::core::news::News;
+use crate::core::events::ReplicaEvent;
 use crate::core::state::State;
 use crate::wire::compat;
 use crate::wire::info::{PeerInfo, Version};
-use crate::wire::message::{PEER_MESSAGE_ROOM, TRAVEL_BYTES};
+use crate::wire::message::{COMMAND_OVERHEAD, PEER_MESSAGE_OVERHEAD};
 
 /// No memory limit is known.
 pub const UNBOUNDED: u64 = u64::MAX;
@@ -25,7 +25,7 @@ pub(super) struct Host {
     /// Its Unix time in milliseconds when this replica's monotonic clock was 0.
     clock_origin: Option<i64>,
     state_bytes: Option<u64>,
-    /// `None` means plain frames.
+    /// `None` means standard frames, as opposed to jumbo frames.
     payload_bytes: Option<usize>,
 }
 
@@ -193,8 +193,8 @@ impl Peers {
     /// Stores and announces the latest protocol version.
     pub fn upgrade(&self, ctx: &mut Context, state: &mut State) {
         if state.version() < Version::LATEST {
-            state.update_past(ctx, |past| past.protocol_version = Some(Version::LATEST));
-            ctx.report(News::Upgraded { version: Version::LATEST.0 });
+            state.update_meta(ctx, |meta| meta.protocol_version = Some(Version::LATEST));
+            ctx.report(ReplicaEvent::Upgraded { version: Version::LATEST.0 });
             self.broadcast_info(ctx, state);
         }
     }
@@ -209,7 +209,7 @@ impl Peers {
         voters.iter().map(|id| (self[id].state_bytes_max(), id)).min().unwrap_or((UNBOUNDED, self.me))
     }
 
-    /// Sets the longest payload that travels between this replica and its peers in one piece.
+    /// Sets the longest payload that fits the path MTU between this replica and its peers.
     pub fn set_own_payload_bytes(&mut self, ctx: &mut Context, state: &State, bytes: usize) {
         let bytes = bytes.min(self.plain_bytes.max(ctx.config.jumbo_bytes_max));
         let own = &mut self.records[self.me.index()].admitted.host.payload_bytes;
@@ -221,8 +221,8 @@ impl Peers {
 
     fn payload_bytes(&self, peer: &Peer) -> usize {
         // The longest command takes half of the window in full fragments, so half-size ones still fit.
-        let least = TRAVEL_BYTES + (self.plain_bytes - TRAVEL_BYTES).div_ceil(2);
-        peer.admitted.host.payload_bytes.map_or(self.plain_bytes, |bytes| bytes.max(least))
+        let min = COMMAND_OVERHEAD + (self.plain_bytes - COMMAND_OVERHEAD).div_ceil(2);
+        peer.admitted.host.payload_bytes.map_or(self.plain_bytes, |bytes| bytes.max(min))
     }
 
     fn common_payload_bytes(&self) -> usize {
@@ -236,13 +236,13 @@ impl Peers {
 
     /// The longest batch. State transfer must be able to forward it.
     pub fn batch_bytes_max(&self) -> usize {
-        self.common_payload_bytes() - PEER_MESSAGE_ROOM
+        self.common_payload_bytes() - PEER_MESSAGE_OVERHEAD
     }
 
     /// The longest snapshot chunk for `member`.
     pub fn chunk_bytes(&self, member: ReplicaId) -> usize {
         self.payload_bytes(&self[self.me]).min(self.payload_bytes(&self[member])).min(self.plain_bytes)
-            - PEER_MESSAGE_ROOM
+            - PEER_MESSAGE_OVERHEAD
     }
 
     /// The longest result that reaches a client without fragments.
@@ -262,6 +262,9 @@ impl Peers {
         let limit = Some(self.payload_bytes(&self[member])).filter(|bytes| *bytes < self.plain_bytes)?;
         let entries = state.log().entries_from(after.next()).take(batches);
         let applied = entries.take_while(|entry| entry.last <= state.applied());
-        applied.filter(|entry| entry.payload.len() + PEER_MESSAGE_ROOM > limit).last().map(|entry| entry.last)
+        applied
+            .filter(|entry| entry.payload.len() + PEER_MESSAGE_OVERHEAD > limit)
+            .last()
+            .map(|entry| entry.last)
     }
 }

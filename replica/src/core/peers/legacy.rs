@@ -19,8 +19,8 @@ use electrode::types::ReplicaId;
 use super::{Handshake, Peer, Peers};
 use crate::core::action::Warning;
 use crate::core::context::Context;
-use crate::core::news::News;
-use crate::core::past::is_replacement;
+use crate::core::events::ReplicaEvent;
+use crate::core::meta::is_replacement;
 use crate::core::plant::Plant;
 use crate::core::state::State;
 use crate::wire::compat::{self, QUERIES_MAX};
@@ -65,7 +65,7 @@ impl Peer {
     /// Whether this incarnation has reported the ID of another cluster.
     pub(super) fn is_foreign(&self, state: &State, incarnation: u32) -> bool {
         let reports = if incarnation == self.admitted.number { &self.admitted } else { &self.candidate };
-        let own = state.past().founding();
+        let own = state.meta().cluster_id();
         reports.number == incarnation
             && reports.queries.cluster.response.is_some_and(|id| id != 0 && own != 0 && id != own)
     }
@@ -93,7 +93,7 @@ impl Handshake {
         let (reason, warning) = if theirs != ours {
             let warning = Warning::PeerConfigMismatch { peer: from, theirs, ours };
             (Refusal::ConfigMismatch { theirs: ours, yours: theirs }, Some(warning))
-        } else if state.past().fenced().contains(from) && !replaces || !state.past().timeline.is_first() {
+        } else if state.meta().fenced().contains(from) && !replaces || !state.meta().timeline.is_first() {
             (Refusal::FENCED, None)
         } else if admitted == Some(incarnation) && !replaces {
             return true;
@@ -146,12 +146,15 @@ impl Handshake {
         greeting: Greeting,
     ) -> bool {
         let Greeting { from, incarnation, .. } = greeting;
-        if state.past().founding() == 0 || ctx.planted(Plant::P16) {
+        if state.meta().cluster_id() == 0 || ctx.planted(Plant::P16) {
             return true;
         }
         let version = self.sender_version(ctx, state, peers, greeting);
         if peers[from].reports(incarnation).queries.cluster.repeat(greeting, version) {
-            ctx.send(from, PeerMessage::Founding { number: state.past().founding(), answers: 0, asks: true });
+            ctx.send(
+                from,
+                PeerMessage::Founding { number: state.meta().cluster_id(), answers: 0, asks: true },
+            );
             ctx.send_hello(from);
             return false;
         }
@@ -160,7 +163,7 @@ impl Handshake {
             return false;
         }
         // An initial voter without the backup would order other ops under the backup's op numbers (D14).
-        if state.past().is_restored()
+        if state.meta().is_restored()
             && ctx.config.votes(from)
             && !is_replacement(greeting.storage_id)
             && peers[from].reports(incarnation).queries.cluster.response == Some(0)
@@ -184,7 +187,7 @@ impl Handshake {
         replaces: bool,
     ) -> bool {
         let Greeting { from, incarnation, .. } = greeting;
-        let last = state.past().met(from);
+        let last = state.meta().peer_incarnation(from);
         if (last == 0 && !replaces)
             || last == incarnation
             || ctx.planted(if replaces { Plant::P17 } else { Plant::P15 })
@@ -225,7 +228,7 @@ impl Handshake {
         peers[from].identity.announced = incarnation;
         if peers[from].incarnation() != Some(incarnation) {
             ctx.send_hello(from);
-            self.greet_within(ctx, ctx.config.hello_ns);
+            self.schedule_hello(ctx, ctx.config.hello_ns);
         }
         true
     }
@@ -235,13 +238,13 @@ impl Peers {
     /// Whether the sender of a Welcome supports the group's stored version (M8). Its info may have been lost, so it is never refused.
     fn check_version(&mut self, ctx: &mut Context, state: &State, greeting: Greeting) -> bool {
         let (member, reports) = (greeting.from, self[greeting.from].reports(greeting.incarnation));
-        if Some(reports.capabilities.supported) >= state.past().protocol_version {
+        if Some(reports.capabilities.supported) >= state.meta().protocol_version {
             return true;
         }
         reports.queries.unversioned = reports.queries.unversioned.saturating_add(1);
         match reports.queries.unversioned {
             ..QUERIES_MAX => ctx.send_hello(member),
-            QUERIES_MAX => ctx.report(News::Outdated { member, version: state.version().0 }),
+            QUERIES_MAX => ctx.report(ReplicaEvent::Outdated { member, version: state.version().0 }),
             _ => {}
         }
         false
@@ -265,7 +268,7 @@ impl Peers {
         last: u32,
     ) {
         let candidate = &mut self[from].candidate;
-        if candidate.number == incarnation && last == state.past().met(from) {
+        if candidate.number == incarnation && last == state.meta().peer_incarnation(from) {
             candidate.queries.rollback.response = Some(());
         } else {
             ctx.ignore();

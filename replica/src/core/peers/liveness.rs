@@ -1,11 +1,11 @@
-//! Tells the operator once when a member becomes unreachable, and once when it is back or becomes the leader's concern.
+//! Reports once when a member becomes unreachable, and once when it responds again or the leader takes over monitoring it.
 
 use electrode::types::ReplicaId;
 
 use super::{Peer, Peers};
 use crate::core::action::Warning;
 use crate::core::context::{Context, NEVER};
-use crate::core::news::News;
+use crate::core::events::ReplicaEvent;
 use crate::core::state::{Role, State};
 
 /// In leader timeouts. It is long enough for a restart.
@@ -47,7 +47,7 @@ impl Peers {
         if self.contains(member)
             && std::mem::replace(&mut self[member].liveness, Liveness::new(ctx.now)).is_unreachable
         {
-            ctx.report(News::Back { member });
+            ctx.report(ReplicaEvent::Back { member });
         }
     }
 
@@ -64,7 +64,7 @@ impl Peers {
             return;
         }
         self.check_liveness_at = now + timeout / 8;
-        let has_met_all = self.unmet_founders(ctx).is_empty();
+        let has_met_all = self.unseen_initial_voters(ctx).is_empty();
         for member in self.others().iter() {
             // Learners talk only to the leader.
             let is_expected = match state.role() {
@@ -78,7 +78,7 @@ impl Peers {
             let peer = &mut self[member].liveness;
             if !is_expected {
                 if state.is_follower() && std::mem::take(&mut peer.is_unreachable) {
-                    ctx.report(News::LeftToLeader { member, leader: state.leader() });
+                    ctx.report(ReplicaEvent::LeftToLeader { member, leader: state.leader() });
                 }
                 if !peer.is_unreachable {
                     peer.heard_at = now;

@@ -15,11 +15,11 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
 use super::action::Action;
 use super::context::{Context, NEVER};
-use super::news::News;
+use super::events::ReplicaEvent;
 use super::state::State;
 use crate::wire::identity::KnownStart;
 use crate::wire::peer::{ViewStart, Vote};
-use crate::wire::voters::Electorate;
+use crate::wire::voters::Voters;
 pub use handshake::Handshake;
 pub use info::UNBOUNDED;
 pub use legacy::Greeting;
@@ -56,11 +56,11 @@ struct Incarnation {
 /// What a peer has done since this replica took its current role.
 #[derive(Clone, Debug)]
 pub struct Activity {
-    /// When it last reported the leader as silent.
+    /// When it last sent a pre-vote.
     pub suspected_at: u64,
-    /// When it last said that it waits for the current view to start.
+    /// When it last reported that it waits for the current view to start.
     pub waiting_at: u64,
-    pub vote: Option<(Vote, Electorate)>,
+    pub vote: Option<(Vote, Voters)>,
     pub recovery_response: Option<(View, Option<ViewStart>)>,
     /// At the leader: when it last sent something that was not a replay.
     pub heard_at: u64,
@@ -159,7 +159,7 @@ impl Peers {
             started_empty,
             awaits_first_commit: started_empty && ctx.config.votes(ctx.config.me),
             me: ctx.config.me,
-            records: (0..ctx.config.everybody()).map(|index| Peer::new(ctx, index)).collect(),
+            records: (0..ctx.config.member_count()).map(|index| Peer::new(ctx, index)).collect(),
             unlisted: Peer::new(ctx, usize::MAX),
             plain_bytes: ctx.config.payload_bytes_max,
             check_liveness_at: ctx.now,
@@ -192,11 +192,11 @@ impl Peers {
 
     /// Cuts off the members that the log has removed (M9).
     pub fn drop_removed(&mut self, ctx: &mut Context, state: &State) {
-        ctx.removed = state.past().places.removed().without(self.me);
+        ctx.removed = state.meta().addresses.removed().without(self.me);
         for member in self.others().intersection(ctx.removed).iter() {
             self.set_incarnation(ctx, state, member, 0);
             self[member] = Peer::new(ctx, member.index());
-            ctx.report(News::Removed { member });
+            ctx.report(ReplicaEvent::Removed { member });
         }
     }
 
@@ -234,7 +234,7 @@ impl Peers {
         }
     }
 
-    /// The members that reported the leader as silent within the last leader timeout.
+    /// The members that sent a pre-vote within the last leader timeout.
     pub fn suspecting(&self, ctx: &Context) -> ReplicaSet {
         self.matching(|peer| ctx.is_within(peer.activity.suspected_at, ctx.config.leader_timeout_ns))
     }
@@ -260,15 +260,15 @@ impl Peers {
     }
 
     /// When this leader last heard a quorum; never outdated if it is the only voter.
-    pub fn quorum_heard_at(&self, voters: Electorate) -> u64 {
+    pub fn quorum_heard_at(&self, voters: Voters) -> u64 {
         self.quorum_value(voters, |peer| peer.activity.heard_at).unwrap_or(NEVER)
     }
 
     /// The highest value that enough voters reach to form a quorum with this one; `None` if it is the only voter.
-    pub fn quorum_value(&self, voters: Electorate, value: impl Fn(&Peer) -> u64) -> Option<u64> {
+    pub fn quorum_value(&self, voters: Voters, value: impl Fn(&Peer) -> u64) -> Option<u64> {
         let mut values: Vec<u64> =
             voters.voters().without(self.me).iter().map(|id| value(&self[id])).collect();
-        values.sort_unstable_by(|one, other| other.cmp(one));
+        values.sort_unstable_by(|a, b| b.cmp(a));
         values.get(voters.quorum().checked_sub(2)?).copied()
     }
 }

@@ -1,7 +1,8 @@
 //! The leader's view of each follower's log, with flow control and retransmission (L6).
 //!
 //! Each follower has its own congestion window. It takes part in broadcasts while it has been sent the whole log and its window has
-//! room. Otherwise it lags, and is served from the log as its acks arrive, in portions that leave room for new Prepares. What it reports
+//! room. Otherwise it lags, and is served from the log as its acks arrive, in bursts that leave room for new
+//! Prepares. What it reports
 //! as missing is retransmitted at once. If it makes no progress, it gets probes at growing intervals.
 
 use std::collections::BTreeMap;
@@ -15,21 +16,21 @@ use crate::core::action::Action;
 use crate::core::config::{ReplicaConfig, WINDOW_BYTES_MAX};
 use crate::core::context::{Context, NEVER};
 use crate::core::log::LogEntry;
-use crate::core::pace::{self, Pace};
+use crate::core::pacer::{self, Pacer};
 use crate::core::state::State;
 
 /// The smallest window: two bursts of Prepares, each of which gets one ack.
 const WINDOW_DATAGRAMS_MIN: u64 = 32;
 /// After this many timeouts, the leader no longer assumes that it knows where the follower's log ends.
 const SILENT_TIMEOUTS: u32 = 3;
-/// Batches in one portion for a lagging follower, and the pause after it.
+/// Batches in one burst for a lagging follower, and the pause after it.
 const BURST: u64 = 32;
 const PAUSE_NS: u64 = 100_000;
 /// The kernel wakes the leader only for a quorum, so the acks of a lagging follower are polled this many times per round trip.
 const POLLS_PER_RTT: u64 = 8;
 /// A follower is far behind if it lacks more committed ops than this many repairs hold. Under load it gets two ops for each new one.
 const FAR_REPAIRS: u64 = 16;
-/// Those ops are spread over this many portions, because many ops commit at once after a pause.
+/// Those ops are spread over this many bursts, because many ops commit at once after a pause.
 const SPREAD: u64 = 16;
 
 #[derive(Clone, Debug)]
@@ -49,7 +50,7 @@ pub struct Progress {
     /// When to send from the log next.
     send_at: u64,
     /// While the follower is far behind: the ops that it has earned, and those that it may get now.
-    pace: Pace,
+    pacer: Pacer,
     earned: u64,
     credit: u64,
     /// The receive limit of a follower with a backlog, and when it expires.
@@ -71,7 +72,7 @@ impl Progress {
             probe_at: NEVER,
             has_advanced: false,
             send_at: NEVER,
-            pace: Pace::default(),
+            pacer: Pacer::default(),
             earned: 0,
             credit: 0,
             limit: None,
@@ -187,9 +188,10 @@ impl Progress {
 
     fn send_from_log(&mut self, ctx: &mut Context, state: &State, to: ReplicaId) {
         let (now, commit, repair_ops) = (ctx.now, state.commit(), ctx.config.repair_ops);
-        let load = self.pace.look(now, commit).filter(|_| self.sent.0 + FAR_REPAIRS * repair_ops < commit.0);
+        let load =
+            self.pacer.sample(now, commit).filter(|_| self.sent.0 + FAR_REPAIRS * repair_ops < commit.0);
         if let Some(load) = &load {
-            self.earned = (self.earned + 2 * (commit.0 - load.after.0)).min(SPREAD * repair_ops);
+            self.earned = (self.earned + 2 * (commit.0 - load.start_commit.0)).min(SPREAD * repair_ops);
             self.credit = self.credit.max(self.earned / SPREAD);
         }
         self.send_at = now + PAUSE_NS;
@@ -206,7 +208,7 @@ impl Progress {
             ctx.counters.repairs += 1;
             resend(ctx, state, entry, ReplicaSet::EMPTY.with(to));
             if load.is_some() && self.credit == 0 {
-                self.send_at = now + pace::PAUSE_NS;
+                self.send_at = now + pacer::PAUSE_NS;
                 return;
             }
         }
@@ -305,7 +307,7 @@ impl Peers {
         progress.map(|progress| progress.probe_at.min(progress.send_at)).min().unwrap_or(NEVER)
     }
 
-    /// Sends the probes and the portions of the log that are due. Every follower in the view holds the `inherited` ops.
+    /// Sends the probes and the bursts from the log that are due. Every follower in the view holds the `inherited` ops.
     pub fn resend_due(&mut self, ctx: &mut Context, state: &State, inherited: OpNumber) {
         // Each batch is sent once, oldest first, to all followers that lack it.
         let mut probes: BTreeMap<OpNumber, (&LogEntry, ReplicaSet)> = BTreeMap::new();

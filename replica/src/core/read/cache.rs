@@ -1,12 +1,13 @@
-//! What the driver puts into the kernel read cache (L14): responses to reads at the leader, and the redirect for writes at a follower.
+//! Selects the entries of the kernel read cache (L14): responses to reads at the leader, and the redirect for
+//! writes at a follower.
 
 use std::net::SocketAddr;
 
-use electrode::endpoint::Rests;
+use electrode::endpoint::Validity;
 
 use crate::core::context::Context;
 use crate::core::service::Service;
-use crate::core::sessions::{Caller, fitting};
+use crate::core::sessions::{Caller, empty_if_oversized};
 use crate::core::state::State;
 use crate::machine::StateMachine;
 use crate::wire::message::{ClientRequest, Packet, READ, ReplyStatus};
@@ -22,16 +23,16 @@ const INVALIDATIONS_MAX: usize = 256;
 const WITHOUT_HIT_NS: u64 = 50_000_000;
 const PAUSE_NS: u64 = 1_000_000_000;
 
-/// A request whose response the kernel may repeat.
+/// A request whose response the kernel may cache.
 #[derive(Debug)]
-pub struct Asked {
+pub struct CacheFill {
     /// The client's address.
     pub by: SocketAddr,
     /// The encoded request.
     pub message: Vec<u8>,
 }
 
-impl Asked {
+impl CacheFill {
     /// `None` for a client in this process, whose requests do not pass the kernel.
     fn new(caller: Caller, command: &[u8]) -> Option<Self> {
         let (Caller { address, client, request, attempt }, mut message) = (caller, Vec::new());
@@ -43,7 +44,7 @@ impl Asked {
 
 #[derive(Debug, Default)]
 pub struct CacheFills {
-    pending: Vec<Asked>,
+    pending: Vec<CacheFill>,
     collisions_left: u32,
     period_end: u64,
     /// The time of the first invalidation since the last hit, and their number.
@@ -58,7 +59,7 @@ impl CacheFills {
             (self.collisions_left, self.period_end) = (COLLISIONS_MAX, ctx.now + PERIOD_NS);
         }
         if ctx.config.kernel_answers && self.collisions_left > 0 {
-            self.pending.extend(Asked::new(caller, query));
+            self.pending.extend(CacheFill::new(caller, query));
         }
     }
 
@@ -66,7 +67,7 @@ impl CacheFills {
         !self.pending.is_empty()
     }
 
-    pub fn take_pending(&mut self) -> Vec<Asked> {
+    pub fn take_pending(&mut self) -> Vec<CacheFill> {
         std::mem::take(&mut self.pending)
     }
 
@@ -95,12 +96,16 @@ impl CacheFills {
     }
 
     /// A write by the last redirected client, and the response that fits any write.
-    pub fn take_redirect(&mut self, ctx: &Context, state: &State) -> Option<(Asked, Vec<u8>)> {
+    pub fn take_redirect(&mut self, ctx: &Context, state: &State) -> Option<(CacheFill, Vec<u8>)> {
         let caller = Caller { address: self.redirected.take()?, client: 0, request: 0, attempt: 1 };
         let (write, addresses, mut response) =
-            (Asked::new(caller, &[])?, state.past().places.for_clients(), Vec::new());
+            (CacheFill::new(caller, &[])?, state.meta().addresses.for_clients(), Vec::new());
         caller
-            .response(state, ReplyStatus::NotLeader, fitting(&addresses, ctx.config.part_bytes_max()))
+            .response(
+                state,
+                ReplyStatus::NotLeader,
+                empty_if_oversized(&addresses, ctx.config.part_bytes_max()),
+            )
             .encode(&mut response);
         Some((write, response))
     }
@@ -113,13 +118,13 @@ pub fn cache_entry(
     result_bytes_max: usize,
     request: &[u8],
     response: &mut Vec<u8>,
-) -> Option<Rests> {
+) -> Option<Validity> {
     let Ok(Packet::Request(request)) = Packet::parse(request) else { return None };
-    let (key, mut result) = (service.try_ground(request.command)?.rests(), Vec::new());
+    let (key, mut result) = (service.try_cache_key(request.command)?.to_endpoint_key(), Vec::new());
     if !service.try_read(request.command, &mut result) || result.len() > result_bytes_max {
         return None;
     }
-    let anybody = Caller { attempt: 0, ..Caller::of(([0; 4], 0).into(), request) };
-    anybody.response(state, ReplyStatus::Ok, &result).encode(response);
+    let any_caller = Caller { attempt: 0, ..Caller::new(([0; 4], 0).into(), request) };
+    any_caller.response(state, ReplyStatus::Ok, &result).encode(response);
     Some(key)
 }

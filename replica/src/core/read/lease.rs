@@ -35,7 +35,7 @@ pub struct LeaseGrant {
 impl LeaseGrant {
     /// The previous incarnation may have renewed a grant for as long as its kernel programs ran.
     pub fn inherited(ctx: &Context, state: &State) -> Self {
-        let view = (!state.past().forgot()).then_some(state.last_normal_view());
+        let view = (!state.meta().needs_recovery()).then_some(state.last_normal_view());
         if view.is_some_and(|view| state.leader_of(view) == ctx.config.me) {
             return Self::default();
         }

@@ -16,8 +16,8 @@ use super::context::Context;
 use super::executor::{Read, ReadKind};
 use super::sessions::Caller;
 use super::state::State;
-use crate::machine::{StateMachine, Verb, expiry_ms};
-pub use cache::{Asked, cache_entry};
+use crate::machine::{RequestKind, StateMachine, expiry_ms};
+pub use cache::{CacheFill, cache_entry};
 pub use lease::LeaseGrant;
 
 /// Query bytes that may wait at the leader.
@@ -25,7 +25,7 @@ const WAITING_BYTES_MAX: usize = 64 << 20;
 
 /// Whether a request is a query that the group's protocol version allows.
 pub fn is_query(machine: &impl StateMachine, state: &State, request: &[u8]) -> bool {
-    machine.check(request, Verb::Read) == Some(Verb::Read)
+    machine.check(request, RequestKind::Read) == Some(RequestKind::Read)
         && machine.required_protocol_version(request) <= state.version().0
 }
 

@@ -17,7 +17,7 @@ use crate::core::sessions::Caller;
 use crate::core::state::State;
 use crate::machine::StateMachine;
 use crate::wire::message::{LOCAL, READ};
-use crate::wire::voters::Electorate;
+use crate::wire::voters::Voters;
 
 /// In retry intervals.
 const TIMEOUT: u64 = 4;
@@ -29,7 +29,7 @@ const BACKOFF: u64 = 3;
 struct Query {
     number: u64,
     sent_at: u64,
-    voters: Electorate,
+    voters: Voters,
     responded: ReplicaSet,
     longest: OpNumber,
     targets: ReplicaSet,
@@ -93,7 +93,7 @@ impl QuorumReads {
             && caller.request & (READ | LOCAL) == READ
             && ctx.now >= self.paused_until
             && self.count < ctx.config.window_ops
-            && ctx.screen(|| super::is_query(machine, state, query) && machine.ends_ms(query).is_none())
+            && ctx.catch_panic(|| super::is_query(machine, state, query) && machine.ends_ms(query).is_none())
                 == Some(true);
         if accepts {
             let sent = self.open.as_mut().filter(|_| ctx.planted(Plant::P28));
@@ -110,10 +110,10 @@ impl QuorumReads {
         };
         (open.responded, open.longest) = (open.responded.with(from), open.longest.max(last));
         if open.responded.len() + usize::from(ctx.planted(Plant::P27)) >= open.voters.quorum() {
-            let asked_at = open.widened_at.filter(|_| !open.targets.contains(from)).unwrap_or(open.sent_at);
+            let queried_at = open.widened_at.filter(|_| !open.targets.contains(from)).unwrap_or(open.sent_at);
             // A longer time is a stall of the voter or of this replica.
-            if ctx.now - asked_at <= ctx.config.leader_timeout_ns {
-                self.rtt.record(ctx.now - asked_at);
+            if ctx.now - queried_at <= ctx.config.leader_timeout_ns {
+                self.rtt.record(ctx.now - queried_at);
             }
             if open.widened_at.is_some() {
                 self.fastest = (open.responded, ctx.now + BACKOFF * ctx.config.leader_timeout_ns);
@@ -142,7 +142,7 @@ impl QuorumReads {
     }
 
     /// Sends a query for the new reads.
-    pub fn ask(&mut self, ctx: &mut Context, state: &State) {
+    pub fn send_query(&mut self, ctx: &mut Context, state: &State) {
         let voters = state.voters();
         if self.open.is_none() && !self.queued.is_empty() {
             ctx.counters.tail_questions += 1;

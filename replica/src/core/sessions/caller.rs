@@ -16,11 +16,11 @@ pub struct Caller {
 }
 
 impl Caller {
-    pub fn of(address: SocketAddr, request: ClientRequest<'_>) -> Self {
+    pub fn new(address: SocketAddr, request: ClientRequest<'_>) -> Self {
         Self { address, client: request.client, request: request.request, attempt: request.attempt }
     }
 
-    /// What all copies of the request share.
+    /// Returns the client ID and request number, which all retries share.
     pub fn id(self) -> (u64, u64) {
         (self.client, self.request)
     }
@@ -32,22 +32,21 @@ impl Caller {
 
     /// A result that does not fit a datagram is sent empty.
     pub fn reply(self, ctx: &mut Context, state: &State, status: ReplyStatus, result: &[u8]) {
-        let reply = self.response(state, status, fitting(result, ctx.config.part_bytes_max()));
+        let reply = self.response(state, status, empty_if_oversized(result, ctx.config.part_bytes_max()));
         self.send(ctx, &reply);
     }
 
     pub(super) fn send(self, ctx: &mut Context, reply: &ClientReply<'_>) {
-        ctx.responses.note(reply);
+        ctx.responses.record(reply);
         ctx.send_datagram(self.address, reply.encoded_bytes(), |out| reply.encode(out));
     }
 
     /// Names the leader, with the member addresses that the client's configuration may lack.
     pub fn redirect(self, ctx: &mut Context, state: &State) {
-        self.reply(ctx, state, ReplyStatus::NotLeader, &state.past().places.for_clients());
+        self.reply(ctx, state, ReplyStatus::NotLeader, &state.meta().addresses.for_clients());
     }
 }
 
-/// `result` if it has at most `bytes_max`, or else nothing.
-pub fn fitting(result: &[u8], bytes_max: usize) -> &[u8] {
+pub fn empty_if_oversized(result: &[u8], bytes_max: usize) -> &[u8] {
     if result.len() <= bytes_max { result } else { &[] }
 }

@@ -20,17 +20,17 @@ use super::peers::Peers;
 use super::plant::Plant;
 use super::service::Service;
 use super::state::State;
-use crate::machine::{ANSWER_BYTES_MAX, StateMachine};
+use crate::machine::{RESPONSE_BYTES_MAX, StateMachine};
 use crate::wire::message::{
-    ClientReply, Have, PART_HEADER_BYTES, Part, ReplyStatus, Sack, window, window_end,
+    ClientReply, FRAGMENT_HEADER_BYTES, Fragment, FragmentAck, ReplyStatus, Sack, window, window_end,
 };
-pub use caller::{Caller, fitting};
+pub use caller::{Caller, empty_if_oversized};
 use cancellations::Cancellations;
 pub use reorder::EarlyWrite;
 use reorder::ReorderBuffer;
 
 /// The result of deduplicating a write.
-pub enum Novelty {
+pub enum Dedup {
     New,
     /// The client has its reply, or will get it when the write commits.
     Known,
@@ -78,10 +78,10 @@ impl Sessions {
         service: &Service<impl StateMachine>,
         caller: Caller,
         is_conditional: bool,
-    ) -> Novelty {
+    ) -> Dedup {
         let Caller { address, client, request, .. } = caller;
         if ctx.planted(Plant::B4) && self.accepted.get(&client) >= Some(&request) {
-            return Novelty::Known;
+            return Dedup::Known;
         }
         // Writes in flight are newer than the client table.
         let lookup = match self.in_flight.lookup(client, request, address) {
@@ -90,24 +90,24 @@ impl Sessions {
             InFlightLookup::Absent => service.lookup(client, request),
             InFlightLookup::Duplicate => {
                 ctx.counters.requests_in_flight += 1;
-                return Novelty::Known;
+                return Dedup::Known;
             }
         };
         let is_open = matches!(lookup, Lookup::New | Lookup::Unknown);
         let lookup = match service.cancellation(client).filter(|_| is_open && !ctx.planted(Plant::W4)) {
             Some(last) if request == last.request => {
                 cancellations::confirm(ctx, state, caller, last);
-                return Novelty::Known;
+                return Dedup::Known;
             }
             Some(last) if request < last.request => Lookup::Stale,
-            _ if is_open && self.cancellations.wait(caller) => return Novelty::Known,
+            _ if is_open && self.cancellations.wait(caller) => return Dedup::Known,
             // The table would evict a later write of the session after this cancellation.
             Some(last) if !last.is_evicted => Lookup::New,
             _ => lookup,
         };
         match lookup {
-            Lookup::Unknown if request != 1 || service.was_evicted(client) => return Novelty::UnknownSession,
-            Lookup::New | Lookup::Unknown => return Novelty::New,
+            Lookup::Unknown if request != 1 || service.was_evicted(client) => return Dedup::UnknownSession,
+            Lookup::New | Lookup::Unknown => return Dedup::New,
             Lookup::Stale => {
                 ctx.counters.requests_stale += 1;
                 caller.reply(ctx, state, ReplyStatus::Stale, &[]);
@@ -117,7 +117,7 @@ impl Sessions {
                 self.reply_applied(ctx, state, peers, caller, is_conditional, result);
             }
         }
-        Novelty::Known
+        Dedup::Known
     }
 
     /// Whether a write is applied, or precedes whatever this leader accepts from now on.
@@ -137,7 +137,7 @@ impl Sessions {
         }
     }
 
-    /// The last op of a write was applied. Replies to whoever waits for it, unless the op was a duplicate and has no result.
+    /// Replies to the client after the last op of its write was applied, unless the op was a duplicate and has no result.
     pub fn complete(
         &mut self,
         ctx: &mut Context,
@@ -163,8 +163,8 @@ impl Sessions {
         result: &[u8],
     ) {
         let description;
-        let mut reply = if result.len() <= ANSWER_BYTES_MAX || result.len() <= peers.client_result_bytes() {
-            caller.response(state, ReplyStatus::Ok, fitting(result, ctx.config.part_bytes_max()))
+        let mut reply = if result.len() <= RESPONSE_BYTES_MAX || result.len() <= peers.client_result_bytes() {
+            caller.response(state, ReplyStatus::Ok, empty_if_oversized(result, ctx.config.part_bytes_max()))
         } else {
             description = self.keep_result(ctx.now, caller, result);
             caller.response(state, ReplyStatus::Large, &description)
@@ -176,7 +176,12 @@ impl Sessions {
     }
 
     /// Returns the command once it is complete. Only fragments that ask for it are acknowledged.
-    pub fn add_fragment(&mut self, ctx: &mut Context, from: SocketAddr, part: &Part<'_>) -> Option<Vec<u8>> {
+    pub fn add_fragment(
+        &mut self,
+        ctx: &mut Context,
+        from: SocketAddr,
+        part: &Fragment<'_>,
+    ) -> Option<Vec<u8>> {
         let (have, command) = match self.assemblies.add(ctx.now, part) {
             Added::Whole(command) => (part.total_bytes, Some(command)),
             Added::Have(have) => (have, None),
@@ -186,10 +191,10 @@ impl Sessions {
             |command: &Vec<u8>| window_end(command.len(), 0, ctx.config.payload_bytes_max) < command.len();
         if part.asks && part.attempt & Sack::FLAG != 0 && command.as_ref().is_none_or(is_long) {
             let (sack, me) = (self.assemblies.sack(ctx.now, part, have), ctx.config.me);
-            ctx.send_datagram(from, PART_HEADER_BYTES + Sack::BYTES, |out| sack.encode(me, part, out));
+            ctx.send_datagram(from, FRAGMENT_HEADER_BYTES + Sack::BYTES, |out| sack.encode(me, part, out));
         } else if part.asks && command.is_none() {
-            let have = Have { client: part.client, request: part.request, have };
-            ctx.send_datagram(from, size_of::<Have>(), |out| have.encode(out));
+            let have = FragmentAck { client: part.client, request: part.request, have };
+            ctx.send_datagram(from, size_of::<FragmentAck>(), |out| have.encode(out));
         }
         command
     }
@@ -230,17 +235,18 @@ impl Sessions {
     ) -> bool {
         let Caller { address, client, request, .. } = caller;
         let Some(result) = self.results.get(ctx.now, address, client, request) else { return false };
-        let (have, fragments) = Have::block(have);
+        let (have, fragments) = FragmentAck::block(have);
         let (count, payload_bytes) = match self.results.allowance(ctx.now, client, have, &mut self.validator)
         {
             Allowance::Nothing => return true,
-            Allowance::Fragment(bytes) => (1, payload_bytes.min(PART_HEADER_BYTES + bytes)),
+            Allowance::Fragment(bytes) => (1, payload_bytes.min(FRAGMENT_HEADER_BYTES + bytes)),
             Allowance::Window => (fragments, payload_bytes),
         };
-        for mut part in window(client, request, Have::SHORT_BLOCKS, &result, have, payload_bytes).take(count)
+        for mut part in
+            window(client, request, FragmentAck::SHORT_BLOCKS, &result, have, payload_bytes).take(count)
         {
             part.asks |= count == 1;
-            ctx.send_datagram(address, PART_HEADER_BYTES + part.bytes.len(), |out| part.encode(out));
+            ctx.send_datagram(address, FRAGMENT_HEADER_BYTES + part.bytes.len(), |out| part.encode(out));
         }
         true
     }

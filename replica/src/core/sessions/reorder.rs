@@ -3,7 +3,7 @@
 //! To its client, a buffered write is a datagram that is still on its way. It may be dropped at any time.
 
 use super::Caller;
-use crate::core::large::kept::{Kept, Limits, Size};
+use crate::core::large::session_cache::{Limits, SessionCache, Size};
 use crate::wire::message::{Conditions, Sack};
 
 const LIMITS: Limits = Limits { entries: 4096, bytes: 16 << 20, idle_ns: 2_000_000_000 };
@@ -23,11 +23,11 @@ impl Size for EarlyWrite {
 
 /// Early writes, by the session and number of their predecessors.
 #[derive(Debug)]
-pub struct ReorderBuffer(Kept<EarlyWrite>);
+pub struct ReorderBuffer(SessionCache<EarlyWrite>);
 
 impl Default for ReorderBuffer {
     fn default() -> Self {
-        Self(Kept::new(LIMITS))
+        Self(SessionCache::new(LIMITS))
     }
 }
 
@@ -44,8 +44,12 @@ impl ReorderBuffer {
         held.filter(|held| attempt(*held) < attempt(new))
     }
 
-    pub fn take_successor(&mut self, of: Caller) -> Option<EarlyWrite> {
-        if self.0.request(of.client)? == of.request { self.0.remove(of.client) } else { None }
+    pub fn take_successor(&mut self, predecessor: Caller) -> Option<EarlyWrite> {
+        if self.0.request(predecessor.client)? == predecessor.request {
+            self.0.remove(predecessor.client)
+        } else {
+            None
+        }
     }
 
     pub fn expire(&mut self, now: u64) {

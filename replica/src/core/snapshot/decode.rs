@@ -1,4 +1,4 @@
-//! Decodes a snapshot from a sequence of parts, holding one at a time.
+//! Decodes a snapshot from a sequence of chunks, holding one at a time.
 
 use std::io::{self, Read, Take};
 
@@ -7,48 +7,50 @@ use zerocopy::{FromBytes, IntoBytes};
 
 use super::restore::restore_machine;
 use super::{
-    CHECKED_FROM, COUNTED, Checksum, ELECTED, Header, MAGIC, MEASURED, PLACED, PartialHeader, Restored,
-    SessionHeader, SnapshotError, VotersRow,
+    CHECKED_FROM, COUNTED, Checksum, HAS_ADDRESSES, HAS_VOTERS, Header, MAGIC, MEASURED, PartialHeader,
+    Restored, SessionHeader, SnapshotError, VotersRecord,
 };
 use crate::core::client_table::ClientTable;
 use crate::core::large::{COMMAND_BYTES_MAX, Partial};
 use crate::digest::Chain;
 use crate::machine::StateMachine;
-use crate::wire::place::Places;
-use crate::wire::voters::Electorate;
+use crate::wire::address::MemberAddresses;
+use crate::wire::voters::Voters;
 
-/// Restores a snapshot of `total_bytes` into `machine`. The first part holds the header, and all but the last are multiples of 8 bytes.
+/// Restores a snapshot of `total_bytes` into `machine`. The first chunk holds the header, and all but the
+/// last are multiples of 8 bytes.
 pub(crate) fn decode<M: StateMachine>(
-    mut parts: impl Iterator<Item: AsRef<[u8]>>,
+    mut chunks: impl Iterator<Item: AsRef<[u8]>>,
     total_bytes: u64,
     machine: M,
     client_sessions_max: usize,
 ) -> Result<Restored<M>, SnapshotError> {
-    let part = parts.next().filter(|part| part.as_ref().starts_with(&MAGIC)).ok_or(SnapshotError::Magic)?;
-    let header: Header = fixed("header", &mut part.as_ref().take(total_bytes))?;
+    let chunk =
+        chunks.next().filter(|chunk| chunk.as_ref().starts_with(&MAGIC)).ok_or(SnapshotError::Magic)?;
+    let header: Header = read_struct("header", &mut chunk.as_ref().take(total_bytes))?;
     let format = header.format.get();
-    let layout = format & !(ELECTED | PLACED);
+    let layout = format & !(HAS_VOTERS | HAS_ADDRESSES);
     if !(layout == MEASURED || layout == COUNTED && header.image_version.get() == 0) {
         return Err(SnapshotError::Version(format));
     }
     let mut checksum = Checksum::of_length(total_bytes - CHECKED_FROM as u64);
-    checksum.add(&part.as_ref()[CHECKED_FROM..]);
+    checksum.add(&chunk.as_ref()[CHECKED_FROM..]);
     let position = size_of::<Header>();
-    let mut body = Body { parts, part, position, checksum, expected: header.checksum.get() };
+    let mut body = Body { chunks, chunk, position, checksum, expected: header.checksum.get() };
     if body.is_corrupt() {
         return Err(SnapshotError::Checksum);
     }
     let mut rest = body.by_ref().take(total_bytes - position as u64);
     let restored = decode_body(&header, &mut rest, machine, client_sessions_max);
     // Corruption explains any other error.
-    while body.next_part() {}
+    while body.next_chunk() {}
     if body.checksum.value() == Some(body.expected) { restored } else { Err(SnapshotError::Checksum) }
 }
 
-/// Reads across the parts. It withholds the last one unless the checksum matches.
+/// Reads across the chunks. It withholds the last one unless the checksum matches.
 struct Body<I: Iterator> {
-    parts: I,
-    part: I::Item,
+    chunks: I,
+    chunk: I::Item,
     position: usize,
     checksum: Checksum,
     expected: u64,
@@ -59,11 +61,11 @@ impl<I: Iterator<Item: AsRef<[u8]>>> Body<I> {
         self.checksum.value().is_some_and(|value| value != self.expected)
     }
 
-    fn next_part(&mut self) -> bool {
-        let Some(part) = self.parts.next() else { return false };
-        self.checksum.add(part.as_ref());
+    fn next_chunk(&mut self) -> bool {
+        let Some(chunk) = self.chunks.next() else { return false };
+        self.checksum.add(chunk.as_ref());
         if !self.is_corrupt() {
-            (self.part, self.position) = (part, 0);
+            (self.chunk, self.position) = (chunk, 0);
         }
         true
     }
@@ -71,12 +73,12 @@ impl<I: Iterator<Item: AsRef<[u8]>>> Body<I> {
 
 impl<I: Iterator<Item: AsRef<[u8]>>> Read for Body<I> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.position == self.part.as_ref().len() {
-            if !self.next_part() {
+        while self.position == self.chunk.as_ref().len() {
+            if !self.next_chunk() {
                 return Err(io::Error::other("the snapshot is corrupt, or its transfer was abandoned"));
             }
         }
-        let bytes = (&self.part.as_ref()[self.position..]).read(buffer)?;
+        let bytes = (&self.chunk.as_ref()[self.position..]).read(buffer)?;
         self.position += bytes;
         Ok(bytes)
     }
@@ -97,39 +99,39 @@ fn decode_body<M: StateMachine>(
     }
     let mut clients = ClientTable::new(client_sessions_max);
     for known in 0..sessions {
-        let session: SessionHeader = fixed("sessions", rest)?;
-        let result = take("sessions", session.result_bytes.get().into(), rest)?;
+        let session: SessionHeader = read_struct("sessions", rest)?;
+        let result = read_bytes("sessions", session.result_bytes.get().into(), rest)?;
         clients.commit(session.client.get(), session.request.get(), |out| out.extend_from_slice(&result));
         if clients.len() as u64 != known + 1 {
             return Err(SnapshotError::Inconsistent("duplicate session"));
         }
     }
-    let row: PartialHeader = fixed("fragmented command", rest)?;
+    let record: PartialHeader = read_struct("fragmented command", rest)?;
     let partial = Partial {
-        client: row.client.get(),
-        request: row.request.get(),
-        next: row.next.get(),
-        parts: row.parts.get(),
-        command: take("fragmented command", row.command_bytes.get().into(), rest)?,
+        client: record.client.get(),
+        request: record.request.get(),
+        next: record.next.get(),
+        parts: record.parts.get(),
+        command: read_bytes("fragmented command", record.command_bytes.get().into(), rest)?,
     };
-    let waits = partial.next > 0 && partial.next < partial.parts;
-    if !waits && partial != Partial::default() {
+    let is_incomplete = partial.next > 0 && partial.next < partial.parts;
+    if !is_incomplete && partial != Partial::default() {
         return Err(SnapshotError::Inconsistent("invalid fragmented command"));
     }
-    let voters = if header.format.get() & ELECTED != 0 {
-        let row: VotersRow = fixed("voters", rest)?;
-        Some(Electorate::new(OpNumber(row.since.get()), ReplicaSet::from_mask(row.voters.get())))
+    let voters = if header.format.get() & HAS_VOTERS != 0 {
+        let record: VotersRecord = read_struct("voters", rest)?;
+        Some(Voters::new(OpNumber(record.since.get()), ReplicaSet::from_mask(record.voters.get())))
     } else {
         None
     };
     if voters.is_some_and(|voters| voters.size() == 0) {
         return Err(SnapshotError::Inconsistent("no voters"));
     }
-    let mut places = Places::default();
-    if header.format.get() & PLACED != 0 {
-        let read =
-            Places::parse(&take("member addresses", rest.limit(), rest)?).filter(|places| !places.is_empty());
-        places = read.ok_or(SnapshotError::Inconsistent("invalid member addresses"))?;
+    let mut addresses = MemberAddresses::default();
+    if header.format.get() & HAS_ADDRESSES != 0 {
+        let read = MemberAddresses::parse(&read_bytes("member addresses", rest.limit(), rest)?)
+            .filter(|addresses| !addresses.is_empty());
+        addresses = read.ok_or(SnapshotError::Inconsistent("invalid member addresses"))?;
     }
     if rest.limit() > 0 {
         return Err(SnapshotError::Trailing(rest.limit() as usize));
@@ -142,24 +144,31 @@ fn decode_body<M: StateMachine>(
         clients,
         partial,
         voters,
-        places,
+        addresses,
     })
 }
 
-fn fixed<T: FromBytes + IntoBytes>(what: &'static str, rest: &mut impl Read) -> Result<T, SnapshotError> {
+fn read_struct<T: FromBytes + IntoBytes>(
+    section: &'static str,
+    rest: &mut impl Read,
+) -> Result<T, SnapshotError> {
     let mut value = T::new_zeroed();
-    rest.read_exact(value.as_mut_bytes()).map_err(|_| SnapshotError::Truncated(what))?;
+    rest.read_exact(value.as_mut_bytes()).map_err(|_| SnapshotError::Truncated(section))?;
     Ok(value)
 }
 
-fn take(what: &'static str, bytes: u64, rest: &mut Take<impl Read>) -> Result<Vec<u8>, SnapshotError> {
+fn read_bytes(
+    section: &'static str,
+    bytes: u64,
+    rest: &mut Take<impl Read>,
+) -> Result<Vec<u8>, SnapshotError> {
     if bytes > rest.limit() {
-        return Err(SnapshotError::Truncated(what));
+        return Err(SnapshotError::Truncated(section));
     }
     if bytes > COMMAND_BYTES_MAX as u64 {
         return Err(SnapshotError::Inconsistent("a field is too long"));
     }
     let mut value = vec![0; bytes as usize];
-    rest.read_exact(&mut value).map_err(|_| SnapshotError::Truncated(what))?;
+    rest.read_exact(&mut value).map_err(|_| SnapshotError::Truncated(section))?;
     Ok(value)
 }

@@ -1,4 +1,4 @@
-//! Reads an encoded snapshot part by part, without a state machine.
+//! Reads an encoded snapshot chunk by chunk, without a state machine.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -6,18 +6,21 @@ use std::os::unix::fs::FileExt;
 
 use zerocopy::{FromBytes, FromZeros, IntoBytes};
 
-use super::{CHECKED_FROM, Checksum, ELECTED, Header, MAGIC, PART_BYTES, PLACED, SnapshotError, VotersRow};
-use crate::wire::place::Places;
-use crate::wire::voters::Electorate;
+use super::{
+    CHECKED_FROM, CHUNK_BYTES, Checksum, HAS_ADDRESSES, HAS_VOTERS, Header, MAGIC, SnapshotError,
+    VotersRecord,
+};
+use crate::wire::address::MemberAddresses;
+use crate::wire::voters::Voters;
 
-/// Splits the next bytes of a reader into parts of [`PART_BYTES`]. An error ends the sequence, and [`Self::finish`] returns it.
-pub(crate) struct ReadParts<R> {
+/// Splits the next bytes of a reader into chunks of [`CHUNK_BYTES`]. An error ends the sequence, and [`Self::finish`] returns it.
+pub(crate) struct ReadChunks<R> {
     reader: R,
     remaining: u64,
     result: io::Result<()>,
 }
 
-impl<R: Read> ReadParts<R> {
+impl<R: Read> ReadChunks<R> {
     pub fn new(reader: R, total_bytes: u64) -> Self {
         Self { reader, remaining: total_bytes, result: Ok(()) }
     }
@@ -26,27 +29,27 @@ impl<R: Read> ReadParts<R> {
         self.result
     }
 
-    pub fn drain(mut self, mut take: impl FnMut(&[u8])) -> io::Result<()> {
-        self.by_ref().for_each(|part| take(&part));
+    pub fn drain(mut self, mut sink: impl FnMut(&[u8])) -> io::Result<()> {
+        self.by_ref().for_each(|chunk| sink(&chunk));
         self.finish()
     }
 }
 
-impl<R: Read> Iterator for ReadParts<R> {
+impl<R: Read> Iterator for ReadChunks<R> {
     type Item = Vec<u8>;
 
     fn next(&mut self) -> Option<Vec<u8>> {
         if self.remaining == 0 || self.result.is_err() {
             return None;
         }
-        let mut part = vec![0; self.remaining.min(PART_BYTES as u64) as usize];
-        self.remaining -= part.len() as u64;
-        self.result = self.reader.read_exact(&mut part);
-        self.result.is_ok().then_some(part)
+        let mut chunk = vec![0; self.remaining.min(CHUNK_BYTES as u64) as usize];
+        self.remaining -= chunk.len() as u64;
+        self.result = self.reader.read_exact(&mut chunk);
+        self.result.is_ok().then_some(chunk)
     }
 }
 
-/// What the header of a snapshot says.
+/// The main fields of a snapshot's header.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct Summary {
     pub op: u64,
@@ -76,7 +79,7 @@ impl Summary {
     }
 }
 
-/// Verifies the checksum of a snapshot that passes by in parts of [`PART_BYTES`].
+/// Verifies the checksum of a snapshot that is streamed in chunks of [`CHUNK_BYTES`].
 pub(crate) struct Checker {
     total_bytes: u64,
     summary: Option<Result<Summary, SnapshotError>>,
@@ -89,12 +92,12 @@ impl Checker {
         Self { total_bytes, summary: None, checksum }
     }
 
-    pub fn add(&mut self, mut part: &[u8]) {
+    pub fn add(&mut self, mut chunk: &[u8]) {
         if self.summary.is_none() {
-            self.summary = Some(Summary::parse(part, self.total_bytes));
-            part = part.get(CHECKED_FROM..).unwrap_or_default();
+            self.summary = Some(Summary::parse(chunk, self.total_bytes));
+            chunk = chunk.get(CHECKED_FROM..).unwrap_or_default();
         }
-        self.checksum.add(part);
+        self.checksum.add(chunk);
     }
 
     pub fn finish(&self) -> Result<Summary, SnapshotError> {
@@ -111,18 +114,19 @@ impl Checker {
 pub(crate) fn copy_without_membership<R: Read>(
     open: impl Fn() -> R,
     total_bytes: u64,
-    (voters, places): &(Option<Electorate>, Places),
-    mut take: impl FnMut(&[u8]),
+    (voters, addresses): &(Option<Voters>, MemberAddresses),
+    mut sink: impl FnMut(&[u8]),
 ) -> io::Result<()> {
-    let kept = total_bytes - (voters.map_or(0, |_| size_of::<VotersRow>()) + places.bytes().len()) as u64;
-    let mut checker = Checker::new(kept);
-    ReadParts::new(open(), kept).drain(|part| checker.add(part))?;
+    let length =
+        total_bytes - (voters.map_or(0, |_| size_of::<VotersRecord>()) + addresses.bytes().len()) as u64;
+    let mut checker = Checker::new(length);
+    ReadChunks::new(open(), length).drain(|chunk| checker.add(chunk))?;
     let (mut reader, mut header) = (open(), Header::new_zeroed());
     reader.read_exact(header.as_mut_bytes())?;
-    header.format = (header.format.get() & !(ELECTED | PLACED)).into();
+    header.format = (header.format.get() & !(HAS_VOTERS | HAS_ADDRESSES)).into();
     header.checksum = checker.checksum.chain.value().into();
-    take(header.as_bytes());
-    ReadParts::new(reader, kept - size_of::<Header>() as u64).drain(take)
+    sink(header.as_bytes());
+    ReadChunks::new(reader, length - size_of::<Header>() as u64).drain(sink)
 }
 
 /// Reads a file from its start, without moving the file's cursor.
@@ -139,6 +143,6 @@ pub(crate) fn from_start(file: &File) -> impl Read {
 /// Verifies the checksum of a snapshot file.
 pub(crate) fn check(file: &File, total_bytes: u64) -> io::Result<Result<Summary, SnapshotError>> {
     let mut checker = Checker::new(total_bytes);
-    ReadParts::new(from_start(file), total_bytes).drain(|part| checker.add(part))?;
+    ReadChunks::new(from_start(file), total_bytes).drain(|chunk| checker.add(chunk))?;
     Ok(checker.finish())
 }

@@ -6,7 +6,7 @@ use std::io;
 
 use zerocopy::IntoBytes;
 
-use super::{CHECKED_FROM, CHECKSUM_SEED, Header, InParts, Snapshot};
+use super::{CHECKED_FROM, CHECKSUM_SEED, ChunkWriter, Header, Snapshot};
 use crate::digest::Chain;
 
 /// The result of one encoding.
@@ -34,17 +34,17 @@ impl Measured {
 }
 
 impl Snapshot {
-    /// Finds the valid header, and discards the body. `go_on` can cancel this.
-    pub(crate) fn measure(&self, go_on: impl Fn() -> io::Result<()>) -> io::Result<Measured> {
-        let first = self.encode_body(None, |_| go_on())?;
-        if first.is_exact { Ok(first) } else { self.encode_body(Some(&first), |_| go_on()) }
+    /// Finds the valid header, and discards the body. `on_chunk` can cancel this.
+    pub(crate) fn measure(&self, on_chunk: impl Fn() -> io::Result<()>) -> io::Result<Measured> {
+        let first = self.encode_body(None, |_| on_chunk())?;
+        if first.is_exact { Ok(first) } else { self.encode_body(Some(&first), |_| on_chunk()) }
     }
 
-    /// Passes everything after the header to `take`. With an `earlier` encoding the result is exact, or an error if the two differ.
+    /// Passes everything after the header to `sink`. With an `earlier` encoding the result is exact, or an error if the two differ.
     pub(crate) fn encode_body(
         &self,
         earlier: Option<&Measured>,
-        mut take: impl FnMut(&[u8]) -> io::Result<()>,
+        mut sink: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<Measured> {
         let framing_bytes = (Measured::HEADER_BYTES + self.tail_bytes()) as u64;
         let assumed =
@@ -52,17 +52,17 @@ impl Snapshot {
         let mut header = self.header(assumed - framing_bytes);
         let mut chain = Chain::seeded(CHECKSUM_SEED)
             .word(assumed - CHECKED_FROM as u64)
-            .piece(&header.as_bytes()[CHECKED_FROM..]);
+            .chunk(&header.as_bytes()[CHECKED_FROM..]);
         let (mut total_bytes, mut body_crc) = (Measured::HEADER_BYTES as u64, 0);
-        let mut out = InParts::new(|part| {
-            chain = chain.piece(part);
-            body_crc = crc32c::crc32c_append(body_crc, part);
-            total_bytes += part.len() as u64;
-            take(part)
+        let mut out = ChunkWriter::new(|chunk| {
+            chain = chain.chunk(chunk);
+            body_crc = crc32c::crc32c_append(body_crc, chunk);
+            total_bytes += chunk.len() as u64;
+            sink(chunk)
         });
         (self.image.write)(&mut out)?;
         self.write_tail(&mut out)?;
-        out.end()?;
+        out.finish()?;
         header.checksum = chain.value().into();
         let is_exact = total_bytes == assumed;
         match earlier {

@@ -1,4 +1,4 @@
-//! What the header of a snapshot or backup says about the state machine that wrote it.
+//! Identifies, from its header, the kind of state machine that wrote a snapshot or backup.
 
 use std::io::Read;
 

@@ -2,7 +2,7 @@
 
 use std::io::{Read, Take};
 
-use electrode::courtesy::Courtesy;
+use electrode::cpu_yield::CpuYield;
 use zerocopy::IntoBytes;
 
 use super::{Header, Origin, SnapshotError};
@@ -16,14 +16,14 @@ pub(super) fn restore_machine(
     machine: &mut impl StateMachine,
 ) -> Result<(), SnapshotError> {
     let restored = read_image(header, rest, machine);
-    let (kept, digest) = (header.contents.get(), machine.stats().digest);
+    let (stored, digest) = (header.contents.get(), machine.stats().digest);
     // This comes first because a real digest can look like an application's tag.
-    if kept == digest {
+    if stored == digest {
         return restored;
     }
     let (id, origin) = (machine.machine_id(), header.origin());
     let is_foreign = match origin {
-        Origin::App => !machine_id::accepts_tag(&id, kept),
+        Origin::App => !machine_id::accepts_tag(&id, stored),
         Origin::Store => machine_id::is_app(&id),
         Origin::NotStore | Origin::Unknown => false,
     };
@@ -34,7 +34,7 @@ pub(super) fn restore_machine(
     }
     restored?;
     // A machine may have had no digest when it wrote the image, or may have none any more.
-    if header.is_counted() || (!machine_id::is_tag(kept) && kept != 0 && digest != 0) {
+    if header.is_counted() || (!machine_id::is_tag(stored) && stored != 0 && digest != 0) {
         return Err(SnapshotError::Inconsistent("the restored state has the wrong digest"));
     }
     Ok(())
@@ -49,14 +49,14 @@ fn read_image(
     machine.advance(At::new(header.op.get(), header.clock_ms.get()));
     if header.is_counted() {
         return Ok(
-            machine.restore(version, &mut Courtesy::default().read(header.image.as_bytes().chain(rest)))?
+            machine.restore(version, &mut CpuYield::default().read(header.image.as_bytes().chain(rest)))?
         );
     }
     if header.image.get() > rest.limit() {
         return Err(SnapshotError::Truncated("state"));
     }
     let mut image = rest.take(header.image.get());
-    machine.restore(version, &mut Courtesy::default().read(&mut image))?;
+    machine.restore(version, &mut CpuYield::default().read(&mut image))?;
     if image.limit() > 0 {
         return Err(SnapshotError::Inconsistent("the state machine left part of the snapshot unread"));
     }

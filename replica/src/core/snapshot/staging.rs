@@ -1,13 +1,13 @@
-//! Where the bytes of an incoming snapshot wait until it is installed.
+//! Holds the bytes of an incoming snapshot until it is installed.
 
 use bytes::Bytes;
 use electrode::types::OpNumber;
 
-use crate::machine::Maker;
+use crate::machine::Factory;
 
 /// One incoming snapshot. Dropping it discards it. A storage that cannot write it reports that through its own methods.
 pub(crate) trait Staged: Send {
-    fn write(&mut self, part: &[u8]);
+    fn write(&mut self, chunk: &[u8]);
 
     /// Hands the verified snapshot to the storage. Returns the bytes for `Action::InstallLog`, which are empty if it needs none.
     fn commit(self: Box<Self>, op: OpNumber) -> Bytes;
@@ -16,11 +16,11 @@ pub(crate) trait Staged: Send {
 /// How a storage takes incoming snapshots. The default collects each in memory, for a storage that needs it whole.
 #[derive(Debug)]
 #[non_exhaustive]
-pub struct Staging(Maker<Box<dyn Staged>>);
+pub struct Staging(Factory<Box<dyn Staged>>);
 
 impl Staging {
     pub(crate) fn new(begin: impl Fn() -> Box<dyn Staged> + Send + Sync + 'static) -> Self {
-        Self(Maker::new(begin))
+        Self(Factory::new(begin))
     }
 
     pub(crate) fn begin(&self) -> Box<dyn Staged> {
@@ -35,8 +35,8 @@ impl Default for Staging {
 }
 
 impl Staged for Vec<u8> {
-    fn write(&mut self, part: &[u8]) {
-        self.extend_from_slice(part);
+    fn write(&mut self, chunk: &[u8]) {
+        self.extend_from_slice(chunk);
     }
 
     fn commit(self: Box<Self>, _: OpNumber) -> Bytes {

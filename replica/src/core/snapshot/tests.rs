@@ -1,3 +1,5 @@
+//! Tests of snapshot encoding, decoding and streaming.
+
 use std::os::unix::fs::FileExt;
 
 use super::*;
@@ -19,18 +21,17 @@ fn service(ops: u64) -> Service<Store> {
     service
 }
 
-fn refused(bytes: &[u8]) -> SnapshotError {
+fn decode_error(bytes: &[u8]) -> SnapshotError {
     Service::<Store>::restore(bytes, SESSIONS).expect_err("refused")
 }
 
-/// Puts the right checksum into bytes that were changed.
-fn seal(bytes: &mut [u8]) {
+fn fix_checksum(bytes: &mut [u8]) {
     let sum = checksum(&bytes[CHECKED_FROM..]);
     bytes[CHECKED_FROM - 8..CHECKED_FROM].copy_from_slice(&sum.to_le_bytes());
 }
 
 #[test]
-fn a_restored_service_goes_on_as_the_one_that_was_copied() {
+fn restored_service_matches_original() {
     for ops in 0..9 {
         let mut original = service(ops);
         let snapshot = original.snapshot(OpNumber(ops));
@@ -51,39 +52,38 @@ fn a_restored_service_goes_on_as_the_one_that_was_copied() {
 }
 
 #[test]
-fn every_cut_and_every_bent_byte_is_noticed() {
+fn detects_every_truncation_and_corruption() {
     let bytes = service(3).snapshot(OpNumber(3)).encode();
     for cut in 0..bytes.len() {
-        refused(&bytes[..cut]);
+        decode_error(&bytes[..cut]);
         if cut >= CHECKED_FROM {
-            let mut sealed = bytes[..cut].to_vec();
-            seal(&mut sealed);
-            assert!(matches!(refused(&sealed), SnapshotError::Truncated(_)), "cut to {cut}");
+            let mut truncated = bytes[..cut].to_vec();
+            fix_checksum(&mut truncated);
+            assert!(matches!(decode_error(&truncated), SnapshotError::Truncated(_)), "cut to {cut}");
         }
     }
     for at in 0..bytes.len() {
-        let mut bent = bytes.to_vec();
-        bent[at] ^= 0x10;
-        refused(&bent);
+        let mut corrupted = bytes.to_vec();
+        corrupted[at] ^= 0x10;
+        decode_error(&corrupted);
     }
 }
 
-/// Two members with different releases of an application.
 #[test]
-fn a_state_of_another_version_is_refused_by_name() {
+fn rejects_unknown_image_version() {
     let mut bytes = service(3).snapshot(OpNumber(3)).encode().to_vec();
     bytes[12] = 8;
-    seal(&mut bytes);
-    assert_eq!(refused(&bytes), SnapshotError::State(RestoreError::Version(8)));
-    assert!(refused(&bytes).to_string().contains("upgrade this member"));
+    fix_checksum(&mut bytes);
+    assert_eq!(decode_error(&bytes), SnapshotError::State(RestoreError::Version(8)));
+    assert!(decode_error(&bytes).to_string().contains("upgrade this member"));
 }
 
-/// A machine that reads less than was written would go on with a part of the state.
+/// A state machine that reads less than was written would continue with partial state.
 #[test]
-fn what_a_machine_leaves_unread_is_noticed() {
+fn detects_unread_image_bytes() {
     #[derive(Default)]
-    struct Hasty;
-    impl StateMachine for Hasty {
+    struct ShortReader;
+    impl StateMachine for ShortReader {
         fn apply(&mut self, _: &[u8], _: At, _: &mut Vec<u8>) -> Result<(), crate::Halt> {
             Ok(())
         }
@@ -96,12 +96,12 @@ fn what_a_machine_leaves_unread_is_noticed() {
         }
     }
     let bytes = service(3).snapshot(OpNumber(3)).encode();
-    let error = Service::<Hasty>::restore(&bytes, SESSIONS).err();
+    let error = Service::<ShortReader>::restore(&bytes, SESSIONS).err();
     assert!(matches!(error, Some(SnapshotError::Inconsistent(_))), "{error:?}");
 }
 
 #[test]
-fn a_file_is_checked_without_being_read_as_a_whole() {
+fn verifies_file_checksum() {
     let file = tempfile::tempfile().unwrap();
     for ops in [0, 5, 2000] {
         let mut bytes = service(ops).snapshot(OpNumber(ops)).encode().to_vec();
@@ -118,21 +118,20 @@ fn a_file_is_checked_without_being_read_as_a_whole() {
     }
 }
 
-/// All of a stream, in portions of `bytes`.
+/// Reads the whole stream, `bytes` at a time.
 fn read(stream: &mut SnapshotStream, bytes: usize) -> Vec<u8> {
     let mut whole = Vec::new();
     while (whole.len() as u64) < stream.total_bytes() {
-        match stream.portion(whole.len() as u64, bytes) {
-            Some(portion) => whole.extend_from_slice(&portion),
+        match stream.read_at(whole.len() as u64, bytes) {
+            Some(chunk) => whole.extend_from_slice(&chunk),
             None => std::thread::yield_now(),
         }
     }
     whole
 }
 
-/// Whatever length the machine promised, and although not all of it is ever there.
 #[test]
-fn in_parts_it_is_the_same() {
+fn stream_matches_encode_for_any_size_hint() {
     let content: Vec<u8> = (0..6_000_000u32).flat_map(u32::to_le_bytes).take(6_000_001).collect();
     for hint in [0, 6_000_001, 7_000_000] {
         let mut snapshot = service(3).snapshot(OpNumber(3));
@@ -149,24 +148,24 @@ fn in_parts_it_is_the_same() {
             assert!(read(&mut stream, bytes) == expected, "{hint}, {bytes}");
             writer.join().unwrap().unwrap();
             assert!(stream.begin() > 1_000_000, "most of it is gone");
-            assert_eq!(stream.portion(0, 10), None);
+            assert_eq!(stream.read_at(0, 10), None);
             assert!(stream.is_written());
-            assert_eq!(stream.portion(stream.begin(), 10).unwrap().len(), 10, "a little stays");
-            assert_eq!(stream.portion(expected.len() as u64, 10), None);
+            assert_eq!(stream.read_at(stream.begin(), 10).unwrap().len(), 10, "recent chunks are retained");
+            assert_eq!(stream.read_at(expected.len() as u64, 10), None);
         }
         assert!(read(&mut SnapshotStream::whole(&expected), 1300) == expected);
     }
 }
 
 #[test]
-fn whoever_stops_writing_breaks_the_stream() {
-    let (parts, mut stream) = SnapshotStream::new(100_000);
-    parts.send(vec![7; stream::PART_BYTES].into()).unwrap();
-    assert_eq!(stream.portion(0, 10).unwrap(), [7; 10][..]);
-    assert_eq!(stream.portion(60_000, 10_000), None, "not yet");
+fn stopped_encoder_breaks_stream() {
+    let (sender, mut stream) = SnapshotStream::new(100_000);
+    sender.send(vec![7; stream::CHUNK_BYTES].into()).unwrap();
+    assert_eq!(stream.read_at(0, 10).unwrap(), [7; 10][..]);
+    assert_eq!(stream.read_at(60_000, 10_000), None, "not yet");
     assert!(!stream.is_broken());
-    drop(parts);
-    assert_eq!(stream.portion(60_000, 10_000), None);
+    drop(sender);
+    assert_eq!(stream.read_at(60_000, 10_000), None);
     assert!(stream.is_broken());
 
     let mut snapshot = service(3).snapshot(OpNumber(3));
@@ -178,9 +177,9 @@ fn whoever_stops_writing_breaks_the_stream() {
     assert!(error.to_string().contains("length changed"), "{error}");
 }
 
-/// Who was away for so long that his snapshot was dropped goes on in the next one of the same op.
+/// A receiver whose snapshot expired resumes in the next snapshot of the same op.
 #[test]
-fn a_stream_can_be_read_from_anywhere_on() {
+fn stream_can_start_at_any_offset() {
     let mut snapshot = service(3).snapshot(OpNumber(3));
     snapshot.image =
         Image::new(1, |out| (0..20_000_000u32).step_by(4).try_for_each(|n| out.write_all(&n.to_le_bytes())));
@@ -188,13 +187,13 @@ fn a_stream_can_be_read_from_anywhere_on() {
     let (sender, stream) = std::sync::mpsc::channel();
     let writer = std::thread::spawn(move || snapshot.write(|stream| sender.send(stream).unwrap()));
     let mut stream = stream.recv().unwrap();
-    let portion = loop {
-        match stream.portion(12_345_678, 1000) {
-            Some(portion) => break portion,
+    let chunk = loop {
+        match stream.read_at(12_345_678, 1000) {
+            Some(chunk) => break chunk,
             None => std::thread::yield_now(),
         }
     };
-    assert_eq!(portion, expected[12_345_678..12_346_678]);
+    assert_eq!(chunk, expected[12_345_678..12_346_678]);
     drop(stream);
-    writer.join().unwrap().expect("nobody reads on, which is no failure");
+    writer.join().unwrap().expect("a dropped reader is not an error");
 }

@@ -5,10 +5,10 @@ use std::io::{self, BufReader, Read};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use electrode::courtesy::Courtesy;
+use electrode::cpu_yield::CpuYield;
 use zerocopy::{FromZeros, IntoBytes};
 
-use super::stream::PART_BYTES;
+use super::stream::CHUNK_BYTES;
 use super::{Header, MAGIC, Snapshot, SnapshotError};
 use crate::machine::{Image, RestoreError, VerifyImage};
 
@@ -24,7 +24,7 @@ impl Verifier {
 
     /// Decodes the image in `snapshot`. The checksum is left to [`verify`](super::verify).
     pub fn decode(&self, snapshot: impl Read) -> io::Result<()> {
-        self.decode_image(BufReader::with_capacity(PART_BYTES, snapshot)).map_err(|error| {
+        self.decode_image(BufReader::with_capacity(CHUNK_BYTES, snapshot)).map_err(|error| {
             let reason = match error {
                 SnapshotError::State(RestoreError::Unreadable(reason)) => reason,
                 error => error.to_string(),
@@ -34,7 +34,7 @@ impl Verifier {
     }
 
     fn decode_image(&self, snapshot: impl Read) -> Result<(), SnapshotError> {
-        let mut snapshot = Courtesy::default().read(snapshot);
+        let mut snapshot = CpuYield::default().read(snapshot);
         let mut header = Header::new_zeroed();
         snapshot.read_exact(header.as_mut_bytes()).map_err(RestoreError::from)?;
         if header.magic != MAGIC {

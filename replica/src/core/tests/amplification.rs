@@ -1,7 +1,7 @@
-//! How much of a large result the leader sends to an address before and after validating it.
+//! Tests of address validation, which limits amplification by large results.
 
 use super::*;
-use crate::wire::message::{Have, WINDOW_PARTS};
+use crate::wire::message::{FragmentAck, WINDOW_FRAGMENTS};
 use electrode::abi::HEADER_BYTES;
 
 const LENGTH: u32 = 9000;
@@ -35,7 +35,7 @@ struct Response {
 }
 
 fn pull(replica: &mut Replica, port: u16, have: u32) -> Response {
-    replica.on_have(0, address(port), Have { client: 7, request: READ | 1, have });
+    replica.on_have(0, address(port), FragmentAck { client: 7, request: READ | 1, have });
     let mut response = Response::default();
     for action in drain(replica) {
         let Action::Reply { bytes, .. } = action else { panic!("{action:?}") };
@@ -55,12 +55,12 @@ fn validation_rounds(replica: &mut Replica, now: u64, port: u16) -> Option<usize
         let response = pull(replica, port, have);
         assert_eq!(pull(replica, port, have).end, response.end);
         have = response.end;
-        response.datagrams == WINDOW_PARTS
+        response.datagrams == WINDOW_FRAGMENTS
     })
 }
 
 #[test]
-fn a_sender_that_ignores_the_responses_gets_at_most_three_times_its_bytes() {
+fn unvalidated_address_gets_at_most_3x_amplification() {
     let mut replica = leader_with_large_value();
     let patterns: [Vec<u32>; 4] = [
         vec![0; 20],
@@ -90,11 +90,11 @@ fn validation_holds_for_one_address_and_expires() {
 }
 
 #[test]
-fn a_running_transfer_outlasts_validation_only_briefly() {
+fn running_transfer_has_grace_period() {
     let mut replica = leader_with_large_value();
     validation_rounds(&mut replica, 0, 7);
     validation_rounds(&mut replica, 59_000 * MS, 7);
-    for (seconds, datagrams) in [(61, WINDOW_PARTS), (69, WINDOW_PARTS), (70, 1)] {
+    for (seconds, datagrams) in [(61, WINDOW_FRAGMENTS), (69, WINDOW_FRAGMENTS), (70, 1)] {
         replica.ctx.advance(seconds * 1000 * MS);
         assert_eq!(pull(&mut replica, 7, 0).datagrams, datagrams);
     }

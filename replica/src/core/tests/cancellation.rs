@@ -5,14 +5,14 @@ use std::time::Instant;
 use electrode::abi::HEADER_BYTES;
 
 use super::network::Network;
-use super::view_change::{vote, votes};
+use super::view_change::{do_view_change, vote};
 use super::*;
-use crate::Verb;
+use crate::RequestKind;
 use crate::client::session::{Group, RequestError, Session, Step};
 use crate::core::plant::{Plant, Plants};
 use crate::wire::cancellation::Cancellation;
 
-/// A session whose first write has met a full state, which has room again.
+/// A session whose first write was refused because the state was full. The state now has room.
 struct Refused {
     network: Network,
     group: Group,
@@ -25,7 +25,7 @@ impl Refused {
         let mut this = Self { network: Network::new(3, 0), group, session: Session::with_id(7, 0) };
         this.network.run(1000);
         this.network.leader().set_state_bytes_max(1);
-        this.session.begin_as(&this.group, Verb::Write, &set("v"), Instant::now());
+        this.session.begin_as(&this.group, RequestKind::Write, &set("v"), Instant::now());
         assert_eq!(this.exchange(), Step::Send);
         this.network.leader().set_state_bytes_max(u64::MAX);
         this
@@ -49,14 +49,14 @@ impl Refused {
 
     /// Delivers a late copy, and returns whether the write is applied.
     fn duplicate(&mut self) -> bool {
-        ask(self.network.leader(), 0, 7, 1, &set("v"));
+        submit(self.network.leader(), 0, 7, 1, &set("v"));
         self.network.run(20);
         self.network.leader().service().keys() > 0
     }
 }
 
 #[test]
-fn a_refused_write_stays_refused_through_snapshots_and_view_changes() {
+fn refusal_survives_snapshots_and_view_changes() {
     let mut refused = Refused::new();
     assert_eq!(refused.exchange(), Step::Failed(RequestError::Full));
     for member in 0..3 {
@@ -65,19 +65,19 @@ fn a_refused_write_stays_refused_through_snapshots_and_view_changes() {
         refused.network.run(3000);
     }
     assert!(!refused.duplicate());
-    refused.session.begin_as(&refused.group, Verb::Write, &set("w"), Instant::now());
+    refused.session.begin_as(&refused.group, RequestKind::Write, &set("w"), Instant::now());
     assert_eq!((refused.exchange(), refused.session.id()), (Step::Done, 7), "its session goes on");
 }
 
 #[test]
-fn a_duplicate_that_precedes_the_cancellation_makes_the_write_succeed() {
+fn duplicate_before_cancellation_succeeds() {
     let mut refused = Refused::new();
     assert!(refused.duplicate());
     assert_eq!(refused.exchange(), Step::Done);
 }
 
 #[test]
-fn without_a_confirmation_the_outcome_is_unknown() {
+fn unconfirmed_cancellation_has_unknown_outcome() {
     let Refused { group, mut session, .. } = Refused::new();
     assert!(matches!(
         session.on_time(&group, session.deadline(&group)),
@@ -86,17 +86,17 @@ fn without_a_confirmation_the_outcome_is_unknown() {
 }
 
 #[test]
-fn a_new_leader_respects_the_cancellations_that_it_has_not_applied() {
+fn new_leader_respects_unapplied_cancellations() {
     for (plants, accepted) in [(Plants::NONE, 0), (Plant::W5.into(), 1)] {
         let (mut replica, mut bytes) = (follower(1, 3), payload(&[]).to_vec());
         replica.ctx.config.plants = plants;
         Cancellation::entry(&Cancellation { client: 7, request: 1, is_evicted: false }.encode())
             .encode(&mut bytes);
         replica.on_logged(0, View(0), op(1), op(1), op(0), &bytes);
-        from(&mut replica, 0, 2, left(1));
+        deliver(&mut replica, 0, 2, start_view_change(1));
         replica.on_frozen(0, 0);
-        from(&mut replica, 0, 2, votes(1, vote(0, 0, 0)));
-        ask(&mut replica, 0, 7, 1, &set("v"));
+        deliver(&mut replica, 0, 2, do_view_change(1, vote(0, 0, 0)));
+        submit(&mut replica, 0, 7, 1, &set("v"));
         assert_eq!(replica.status().counters.requests_accepted, accepted);
     }
 }

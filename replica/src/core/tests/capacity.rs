@@ -1,8 +1,8 @@
-//! No write that makes the state larger than a member can hold.
+//! Tests of the limit on the state's size.
 
 use super::large::upload;
 use super::*;
-use crate::wire::message::{ClientReply, Part};
+use crate::wire::message::{ClientReply, Fragment};
 
 const MAX: u64 = 10_000;
 
@@ -24,9 +24,9 @@ fn del_key(key: u64) -> Vec<u8> {
     command
 }
 
-/// A client's first write, and what it hears once all is committed.
+/// Submits and commits a client's first write, and returns the reply.
 fn write(replica: &mut Replica, client: u64, command: &[u8]) -> (ReplyStatus, Vec<u8>) {
-    ask(replica, 0, client, 1, command);
+    submit(replica, 0, client, 1, command);
     let mut actions = drain(replica);
     replica.on_quorum(0, replica.log().last_op());
     actions.extend(drain(replica));
@@ -34,7 +34,7 @@ fn write(replica: &mut Replica, client: u64, command: &[u8]) -> (ReplyStatus, Ve
     (*status, result.clone())
 }
 
-fn holds(state_bytes: u64) -> PeerMessage {
+fn limit_report(state_bytes: u64) -> PeerMessage {
     PeerMessage::Host { unix_ms: 0, state_bytes }
 }
 
@@ -46,22 +46,22 @@ fn full() -> (ReplyStatus, Vec<u8>) {
     (ReplyStatus::BadRequest, ClientReply::FULL.to_vec())
 }
 
-/// Sets keys until one is refused; how many were taken.
+/// Sets keys until one is refused, and returns the number accepted.
 fn fill(replica: &mut Replica) -> u64 {
-    let taken = (1..).find(|key| write(replica, *key, &set_key(*key, 200)) == full()).unwrap() - 1;
+    let accepted = (1..).find(|key| write(replica, *key, &set_key(*key, 200)) == full()).unwrap() - 1;
     assert!(replica.status().state_bytes <= replica.state_bytes_max().unwrap());
-    taken
+    accepted
 }
 
 #[test]
-fn what_grows_is_refused_and_what_deletes_is_not() {
+fn full_state_refuses_growth_but_allows_deletes() {
     let mut replica = bounded(3, MAX);
-    let taken = fill(&mut replica);
-    assert!((40..50).contains(&taken), "{taken}");
+    let accepted = fill(&mut replica);
+    assert!((40..50).contains(&accepted), "{accepted}");
     let before = replica.status();
-    assert_eq!((before.last_op, before.refused_writes), (op(taken), 1), "it is in no log");
+    assert_eq!((before.last_op, before.refused_writes), (op(accepted), 1), "it is in no log");
 
-    // What was applied is told again, to whoever asks again.
+    // A retry of an applied write still gets its cached reply.
     assert_eq!(write(&mut replica, 1, &set_key(1, 200)), done());
     assert_eq!(write(&mut replica, 1000, &set_key(1000, 200)), full());
     assert_eq!(write(&mut replica, 1001, &del_key(1)), done());
@@ -69,11 +69,11 @@ fn what_grows_is_refused_and_what_deletes_is_not() {
 }
 
 #[test]
-fn what_is_on_its_way_counts() {
+fn writes_in_flight_count_towards_limit() {
     let mut replica = bounded(3, MAX);
     let clients = 1..=100;
     for client in clients.clone() {
-        ask(&mut replica, 0, client, 1, &set_key(client, 200));
+        submit(&mut replica, 0, client, 1, &set_key(client, 200));
     }
     let mut actions = drain(&mut replica);
     let refused = replies(&actions).len();
@@ -87,11 +87,11 @@ fn what_is_on_its_way_counts() {
 }
 
 #[test]
-fn a_long_value_is_refused_before_it_enters_the_log() {
+fn large_write_is_refused_before_logging() {
     let mut replica = bounded(3, MAX);
     let long = set_key(1, 9_000);
-    // Another one is half there.
-    let part = Part {
+    // Another client's incomplete upload counts towards the limit.
+    let part = Fragment {
         client: 9,
         request: 1,
         attempt: 1,
@@ -100,11 +100,11 @@ fn a_long_value_is_refused_before_it_enters_the_log() {
         asks: false,
         bytes: &[0; 300],
     };
-    (0..4).for_each(|at| replica.on_part(0, address(9), Part { offset: at * 300, ..part }));
+    (0..4).for_each(|at| replica.on_part(0, address(9), Fragment { offset: at * 300, ..part }));
     let refused = upload(&mut replica, 1, 1, &long);
     assert_eq!(replies(&refused), [(1, full().0, full().1)]);
     assert_eq!(replica.log().last_op(), op(0));
-    // It is given up after a while.
+    // The incomplete upload expires.
     replica.on_tick(60_000 * MS);
     drain(&mut replica);
     assert_eq!(replies(&upload(&mut replica, 2, 1, &long)), []);
@@ -112,34 +112,34 @@ fn a_long_value_is_refused_before_it_enters_the_log() {
 }
 
 #[test]
-fn the_member_that_holds_the_least_counts() {
+fn lowest_limit_applies() {
     let mut replica = bounded(3, 1 << 40);
     assert_eq!(replica.status().state_bytes_max, Some(1 << 40));
-    from(&mut replica, 0, 1, holds(MAX));
-    from(&mut replica, 0, 2, holds(2 * MAX));
+    deliver(&mut replica, 0, 1, limit_report(MAX));
+    deliver(&mut replica, 0, 2, limit_report(2 * MAX));
     assert_eq!(replica.status().state_bytes_max, Some(MAX));
-    let taken = fill(&mut replica);
-    from(&mut replica, 0, 1, holds(2 * MAX));
-    assert!(fill(&mut replica) > taken);
+    let accepted = fill(&mut replica);
+    deliver(&mut replica, 0, 1, limit_report(2 * MAX));
+    assert!(fill(&mut replica) > accepted);
 }
 
 #[test]
-fn a_follower_tells_at_once_and_when_its_leader_compares() {
-    let told = PeerMessage::Fingerprint { op: op(0), fingerprint: 0, oldest: op(0) };
+fn follower_reports_limit_on_change_and_on_fingerprint() {
+    let fingerprint = PeerMessage::Fingerprint { op: op(0), fingerprint: 0, oldest: op(0) };
     let mut replica = following(3);
-    assert_eq!(from(&mut replica, 0, 0, told.clone()), [], "nothing is known");
-    // While all writes are refused there is nothing to compare.
+    assert_eq!(deliver(&mut replica, 0, 0, fingerprint.clone()), [], "nothing is known");
+    // While all writes are refused, no fingerprint prompts a report.
     replica.set_state_bytes_max(MAX);
-    let answer = Action::Send { to: id(0), message: holds(MAX) };
-    assert_eq!(drain(&mut replica), std::slice::from_ref(&answer));
-    assert_eq!(from(&mut replica, 0, 0, told), [answer]);
+    let report = Action::Send { to: id(0), message: limit_report(MAX) };
+    assert_eq!(drain(&mut replica), std::slice::from_ref(&report));
+    assert_eq!(deliver(&mut replica, 0, 0, fingerprint), [report]);
 }
 
 #[test]
-fn the_operator_hears_of_it_once_each_time() {
+fn warns_once_each_time_state_fills() {
     let mut replica = bounded(3, MAX);
     let mut warnings = |client: u64, command: &[u8]| {
-        ask(&mut replica, 0, client, 1, command);
+        submit(&mut replica, 0, client, 1, command);
         let actions = drain(&mut replica);
         replica.on_quorum(0, replica.log().last_op());
         drain(&mut replica);
@@ -148,18 +148,18 @@ fn the_operator_hears_of_it_once_each_time() {
     let set = |client: u64| set_key(client, 1000);
     let first: Vec<usize> = (1..=20).map(|client| warnings(client, &set(client))).collect();
     assert_eq!(first.iter().sum::<usize>(), 1);
-    // There is room again, and then not.
+    // Free the state, then fill it again.
     (1..=9).for_each(|key| assert_eq!(warnings(100 + key, &del_key(key)), 0));
     let second: Vec<usize> = (201..=220).map(|client| warnings(client, &set(client))).collect();
     assert_eq!(second.iter().sum::<usize>(), 1);
 }
 
 #[test]
-fn a_new_leader_judges_the_size_of_the_state_only_after_applying_its_log() {
+fn new_leader_applies_log_before_enforcing_limit() {
     let write = set(&"v".repeat(200));
     let entry =
         |at| LogEntry { view: View(0), first: op(at), last: op(at), payload: payload(&[(7, at, &write)]) };
-    let memory = Memory::Log {
+    let memory = StoredState::Log {
         view: View(0),
         last_normal_view: View(0),
         snapshot: None,
@@ -167,10 +167,10 @@ fn a_new_leader_judges_the_size_of_the_state_only_after_applying_its_log() {
     };
     let mut replica = Replica::start(0, ReplicaConfig { durable: true, ..config(0, 1) }, memory).unwrap();
     replica.set_state_bytes_max(10_000);
-    ask(&mut replica, 0, 8, 1, &write);
+    submit(&mut replica, 0, 8, 1, &write);
     assert_eq!(replies(&drain(&mut replica))[0].1, ReplyStatus::TryAgain);
     replica.on_durable(0, op(101));
     replica.on_quorum(0, op(101));
-    ask(&mut replica, 0, 8, 1, &write);
+    submit(&mut replica, 0, 8, 1, &write);
     assert_eq!(prepares(&drain(&mut replica)), [(102, 102)]);
 }

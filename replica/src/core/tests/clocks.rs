@@ -1,18 +1,18 @@
-//! The time of the group, whatever the clocks do.
+//! Tests of cluster time with wrong or missing clocks (L15).
 
 use super::*;
 use crate::core::peers::UNBOUNDED;
 use crate::wire::peer::Vote;
 
-/// Any time of day.
+/// An arbitrary Unix time.
 const NOON: u64 = 1_800_000_000_000;
 const YEAR: u64 = 365 * 86_400_000;
 
-fn shows(unix_ms: u64) -> PeerMessage {
+fn clock_report(unix_ms: u64) -> PeerMessage {
     PeerMessage::Host { unix_ms, state_bytes: UNBOUNDED }
 }
 
-/// A group of three in which replica 0 leads, and what its next batch is stamped with.
+/// The leader of a group of three.
 struct Group {
     leader: Replica,
     clients: u64,
@@ -32,11 +32,11 @@ impl Group {
         leader.on_commit(View(0), op(1));
         drain(&mut leader);
         leader.set_wall_clock(wall_ms);
-        from(&mut leader, now, 2, left(1));
+        deliver(&mut leader, now, 2, start_view_change(1));
         leader.on_frozen(now, 0);
         drain(&mut leader);
         let vote = Vote { last_normal_view: View(0), last_op: op(1), commit: op(1) };
-        from(&mut leader, now, 2, PeerMessage::DoViewChange { view: View(1), vote });
+        deliver(&mut leader, now, 2, PeerMessage::DoViewChange { view: View(1), vote });
         assert!(leader.is_leading());
         leader.on_quorum(now, op(2));
         Self { leader, clients: 0 }
@@ -46,18 +46,18 @@ impl Group {
     #[track_caller]
     fn defers(&mut self, now_ms: u64, wall_ms: u64) {
         self.leader.set_wall_clock(wall_ms);
-        self.leader.on_member_heard(now_ms * MS, id(2), life(2));
-        ask(&mut self.leader, now_ms * MS, 99, 1, &set("v"));
+        self.leader.on_member_heard(now_ms * MS, id(2), incarnation_of(2));
+        submit(&mut self.leader, now_ms * MS, 99, 1, &set("v"));
         let actions = drain(&mut self.leader);
         assert_eq!(prepares(&actions), []);
         assert_eq!(replies(&actions)[0].1, ReplyStatus::TryAgain);
     }
 
-    /// Time and clock are the leader's, in milliseconds.
+    /// Commits a write at the leader's monotonic and wall-clock times, and returns its timestamp.
     fn stamp(&mut self, now_ms: u64, wall_ms: u64) -> u64 {
         self.clients += 1;
         self.leader.set_wall_clock(wall_ms);
-        ask(&mut self.leader, now_ms * MS, self.clients, 1, &set("v"));
+        submit(&mut self.leader, now_ms * MS, self.clients, 1, &set("v"));
         let actions = drain(&mut self.leader);
         let prepared = actions.iter().find_map(|action| match action {
             Action::Prepare { payload, last, .. } => Some((batch::open(payload).unwrap().0, *last)),
@@ -69,39 +69,52 @@ impl Group {
         time_ms
     }
 
-    /// Replica `member` says what its clock shows; what the operator hears.
-    fn hear(&mut self, now_ms: u64, own_ms: u64, member: u8, theirs_ms: u64) -> Vec<(ReplicaId, i64)> {
+    /// Delivers a clock report from `member`, and returns the resulting warnings.
+    fn report_clock(
+        &mut self,
+        now_ms: u64,
+        own_ms: u64,
+        member: u8,
+        theirs_ms: u64,
+    ) -> Vec<(ReplicaId, i64)> {
         self.leader.set_wall_clock(own_ms);
         let wrong = |action| match action {
             Action::Warn(Warning::WrongClock { member, ahead_ms }) => Some((member, ahead_ms)),
             _ => None,
         };
-        from(&mut self.leader, now_ms * MS, member, shows(theirs_ms)).into_iter().filter_map(wrong).collect()
+        deliver(&mut self.leader, now_ms * MS, member, clock_report(theirs_ms))
+            .into_iter()
+            .filter_map(wrong)
+            .collect()
     }
 }
 
 #[test]
-fn one_wrong_clock_carries_nobody_away() {
+fn single_wrong_clock_is_outvoted() {
     for wrong in [NOON + YEAR, NOON - YEAR, 1] {
         let mut group = Group::new();
-        group.hear(0, wrong, 1, NOON);
-        assert_eq!(group.hear(0, wrong, 2, NOON), [(id(0), wrong as i64 - NOON as i64)][..], "{wrong}");
+        group.report_clock(0, wrong, 1, NOON);
+        assert_eq!(
+            group.report_clock(0, wrong, 2, NOON),
+            [(id(0), wrong as i64 - NOON as i64)][..],
+            "{wrong}"
+        );
         assert_eq!(group.stamp(0, wrong), NOON);
         assert_eq!(group.stamp(500, wrong + 500), NOON + 500);
-        assert_eq!(group.hear(600, wrong + 600, 1, NOON + 600), [], "it was said");
-        // Put right, and wrong again.
-        assert_eq!(group.hear(700, NOON + 700, 1, NOON + 700), []);
-        assert_eq!(group.hear(800, wrong, 1, NOON + 800).len(), 1);
+        assert_eq!(group.report_clock(600, wrong + 600, 1, NOON + 600), [], "already reported");
+        // The clock is corrected, then goes wrong again.
+        assert_eq!(group.report_clock(700, NOON + 700, 1, NOON + 700), []);
+        assert_eq!(group.report_clock(800, wrong, 1, NOON + 800).len(), 1);
     }
 }
 
 #[test]
-fn a_time_that_is_ahead_comes_back_and_never_turns() {
+fn time_ahead_slows_but_never_goes_back() {
     let mut group = Group::new();
-    group.hear(10, NOON + 1000, 1, NOON + 1000);
+    group.report_clock(10, NOON + 1000, 1, NOON + 1000);
     assert_eq!(group.stamp(10, NOON + 1000), NOON + 1000);
-    // All were put right.
-    group.hear(10, NOON, 1, NOON);
+    // All clocks are set back.
+    group.report_clock(10, NOON, 1, NOON);
     let mut last = NOON + 1000;
     for passed in (100..=2000).step_by(100) {
         let stamp = group.stamp(10 + passed, NOON + passed);
@@ -109,24 +122,24 @@ fn a_time_that_is_ahead_comes_back_and_never_turns() {
         last = stamp;
     }
     assert_eq!(group.stamp(2110, NOON + 2100), NOON + 2100);
-    // Looking often does not stop it.
-    let often: Vec<u64> = (2111..2200).map(|now| group.stamp(now, 1)).collect();
-    assert!(often.is_sorted() && often[88] >= NOON + 2140, "{often:?}");
+    // Frequent sampling does not stop the time.
+    let stamps: Vec<u64> = (2111..2200).map(|now| group.stamp(now, 1)).collect();
+    assert!(stamps.is_sorted() && stamps[88] >= NOON + 2140, "{stamps:?}");
 }
 
-/// A new leader may hear of other clocks late, or not at all: members of the first release never tell.
+/// A new leader may get clock reports late, or never from members of release 0.1.0.
 #[test]
-fn a_clock_that_nobody_confirms_does_not_jump_at_once() {
+fn unconfirmed_clock_jump_is_delayed() {
     let mut group = Group::new();
     group.leader.set_wall_clock(NOON);
-    ask(&mut group.leader, 0, 99, 1, &set("v"));
+    submit(&mut group.leader, 0, 99, 1, &set("v"));
     let actions = drain(&mut group.leader);
     assert_eq!(replies(&actions)[0].1, ReplyStatus::TryAgain, "the group has no time yet");
     let is_greeted = |member| {
         let greets = |action: &Action| matches!(action, Action::Send { to, message: PeerMessage::Hello { .. } } if *to == id(member));
         actions.iter().any(greets)
     };
-    assert_eq!([0, 1, 2].map(is_greeted), [false, true, true], "who says hello hears what their clocks show");
+    assert_eq!([0, 1, 2].map(is_greeted), [false, true, true], "a Hello prompts a clock report");
     assert_eq!(group.stamp(1000, NOON), NOON);
     assert_eq!(group.stamp(2000, NOON + YEAR), NOON + 1000);
     assert_eq!(group.stamp(9000, NOON + YEAR), NOON + 8000);
@@ -134,37 +147,42 @@ fn a_clock_that_nobody_confirms_does_not_jump_at_once() {
 }
 
 #[test]
-fn of_two_clocks_the_earlier_one_counts() {
+fn earlier_of_two_clocks_wins() {
     let mut group = Group::new();
-    group.hear(0, NOON + YEAR, 1, NOON);
+    group.report_clock(0, NOON + YEAR, 1, NOON);
     assert_eq!(group.stamp(0, NOON + YEAR), NOON);
 }
 
 #[test]
-fn members_tell_when_they_meet_and_when_the_leader_compares() {
+fn clock_is_reported_in_handshake_and_on_fingerprint() {
     let mut replica = following(3);
     replica.set_wall_clock(NOON);
-    let told = PeerMessage::Fingerprint { op: op(0), fingerprint: 0, oldest: op(0) };
-    assert_eq!(from(&mut replica, 0, 0, told), [Action::Send { to: id(0), message: shows(NOON) }]);
+    let report = PeerMessage::Fingerprint { op: op(0), fingerprint: 0, oldest: op(0) };
+    assert_eq!(
+        deliver(&mut replica, 0, 0, report),
+        [Action::Send { to: id(0), message: clock_report(NOON) }]
+    );
 
     let mut replica = Replica::new(0, config(0, 3)).unwrap();
     replica.set_wall_clock(NOON);
     hello(&mut replica, 0, 2);
     let actions = drain(&mut replica);
-    let told = position(&actions, |action| *action == Action::Send { to: id(2), message: shows(NOON) });
+    let report =
+        position(&actions, |action| *action == Action::Send { to: id(2), message: clock_report(NOON) });
     assert!(
-        told < position(&actions, |action| matches!(
-            action,
-            Action::Send { message: PeerMessage::Welcome { .. }, .. }
-        ))
+        report
+            < position(&actions, |action| matches!(
+                action,
+                Action::Send { message: PeerMessage::Welcome { .. }, .. }
+            ))
     );
 }
 
 #[test]
-fn a_new_leader_counts_the_idle_time_without_clock_reports() {
+fn new_leader_extrapolates_idle_time() {
     let mut group = Group::after_failover(3, NOON + 6000);
     assert_eq!(group.stamp(6000, NOON + 6000), NOON + 6000);
-    group.hear(6130, NOON + 6130, 2, NOON + 6130);
+    group.report_clock(6130, NOON + 6130, 2, NOON + 6130);
     assert_eq!(group.stamp(6130, NOON + 6130), NOON + 6130);
 }
 
@@ -173,11 +191,11 @@ fn writes_wait_while_the_leaders_clock_is_unconfirmed() {
     // A log that was only just replayed, and three wrong clocks.
     for (applied_ms, own) in [(6000, NOON), (0, NOON + YEAR), (0, NOON - YEAR), (0, NOON - 3000)] {
         let mut group = Group::after_failover(applied_ms, own + 6000);
-        let voters = PeerMessage::Voters { who: Electorate::founders(3), members: 3 };
-        from(&mut group.leader, 6000 * MS, 2, voters);
+        let voters = PeerMessage::Voters { who: Voters::initial(3), members: 3 };
+        deliver(&mut group.leader, 6000 * MS, 2, voters);
         group.defers(6000, own + 6000);
         group.defers(8000, own + 8000);
-        group.hear(8000, own + 8000, 2, NOON + 8000);
+        group.report_clock(8000, own + 8000, 2, NOON + 8000);
         assert_eq!(group.stamp(8000, own + 8000), NOON + 8000);
     }
 }
@@ -192,15 +210,15 @@ fn writes_wait_one_second_for_members_that_never_report_a_clock() {
 #[test]
 fn one_slow_clock_does_not_hold_the_time_back_while_a_voter_is_down() {
     let mut group = Group::after_failover(0, NOON + 6000);
-    group.hear(6000, NOON + 6000, 2, NOON - YEAR);
+    group.report_clock(6000, NOON + 6000, 2, NOON - YEAR);
     assert_eq!(group.stamp(60_000, NOON + 60_000), NOON + 60_000);
 }
 
 #[test]
 fn writes_wait_for_a_third_clock_if_two_disagree_after_a_restart() {
     let mut group = Group::after_failover(6000, NOON + 6000);
-    group.hear(6000, NOON + 6000, 2, NOON - YEAR);
+    group.report_clock(6000, NOON + 6000, 2, NOON - YEAR);
     group.defers(6000, NOON + 6000);
-    group.hear(6010, NOON + 6010, 0, NOON + 6010);
+    group.report_clock(6010, NOON + 6010, 0, NOON + 6010);
     assert_eq!(group.stamp(6010, NOON + 6010), NOON + 6010);
 }

@@ -1,4 +1,4 @@
-//! Client sessions that look for the leader of a group in which most members are gone.
+//! Tests of leader discovery by clients when most members are down.
 
 use std::time::{Duration, Instant};
 
@@ -20,9 +20,9 @@ struct Search {
 fn search(listed: usize, sessions: u64, first_target: usize) -> Search {
     let mut follower = following_with(ReplicaConfig { payload_bytes_max: 1300, ..config(1, 3) });
     for member in 3..MEMBERS_MAX as u8 {
-        let place =
-            follower.places().next(id(member), op(member.into()), None, address(u16::from(member) + 1));
-        from(&mut follower, 0, 0, PeerMessage::Place(place));
+        let entry =
+            follower.addresses().next(id(member), op(member.into()), None, address(u16::from(member) + 1));
+        deliver(&mut follower, 0, 0, PeerMessage::Place(entry));
     }
     follower.state.unchecked().set_view(View(CHANGEABLE.0 + LEADER as u64));
     let mut config = crate::node::config::ClusterConfig::new(1, (1..=listed as u16).map(address).collect());
@@ -36,7 +36,7 @@ fn search(listed: usize, sessions: u64, first_target: usize) -> Search {
             let mut step = if session.is_busy() {
                 session.on_time(&group, now)
             } else {
-                session.begin_as(&group, crate::Verb::Write, &set("v"), now);
+                session.begin_as(&group, crate::RequestKind::Write, &set("v"), now);
                 Step::Send
             };
             while step == Step::Send {
@@ -67,7 +67,7 @@ fn search(listed: usize, sessions: u64, first_target: usize) -> Search {
 }
 
 #[test]
-fn a_new_client_finds_the_leader_before_its_first_retry() {
+fn new_client_finds_leader_before_first_retry() {
     let search = search(MEMBERS_MAX, 1, 2);
     assert!(search.took < Duration::from_millis(10) && search.lost_copies == 1, "{search:?}");
 }
@@ -79,7 +79,7 @@ fn sessions_share_one_sweep() {
 }
 
 #[test]
-fn a_client_learns_more_addresses_than_a_redirect_holds() {
+fn client_learns_more_addresses_than_redirect_holds() {
     let search = search(3, 1, 1);
     assert!(search.took < Duration::from_millis(400), "{search:?}");
 }

@@ -1,14 +1,14 @@
-//! What a leader forgets, and what it gives to those who missed it.
+//! Tests of log compaction and of the donor's side of state transfer.
 
 use super::*;
 use crate::core::snapshot::SnapshotStream;
-use crate::wire::message::GetCopy;
+use crate::wire::message::SnapshotRequest;
 
 #[test]
-fn the_log_forgets_what_everybody_holds_and_says_so() {
+fn leader_compacts_and_announces_stable_op() {
     let mut replica = leading(3);
     for client in 1..=2 {
-        ask(&mut replica, 0, client, 1, &set("v"));
+        submit(&mut replica, 0, client, 1, &set("v"));
         drain(&mut replica);
     }
     replica.on_quorum(0, op(2));
@@ -25,10 +25,10 @@ fn the_log_forgets_what_everybody_holds_and_says_so() {
 }
 
 #[test]
-fn a_dead_member_does_not_make_the_log_grow_for_ever() {
+fn log_is_bounded_despite_dead_member() {
     let mut replica = leading_with(ReplicaConfig { log_bytes_max: 100, ..config(0, 3) });
     for at in 1..=20 {
-        ask(&mut replica, 0, at, 1, &set("v"));
+        submit(&mut replica, 0, at, 1, &set("v"));
         drain(&mut replica);
         replica.on_quorum(0, op(at));
     }
@@ -39,25 +39,24 @@ fn a_dead_member_does_not_make_the_log_grow_for_ever() {
     let oldest = replica.status().log_first_op;
     drain(&mut replica);
 
-    // It comes back and is told.
-    let question = PeerMessage::NeedPrepares { view: View(0), have: op(3), upto: op(20) };
-    replica.on_peer_message(60 * MS, id(2), life(2), question);
+    // The member returns and needs compacted ops.
+    let request = PeerMessage::NeedPrepares { view: View(0), have: op(3), upto: op(20) };
+    replica.on_peer_message(60 * MS, id(2), incarnation_of(2), request);
     let gone = PeerMessage::StateGone { view: View(0), oldest };
     assert_eq!(drain(&mut replica), [Action::Send { to: id(2), message: gone }]);
 }
 
-/// Who asks for a snapshot hears at once that it will come, and asks on.
 #[test]
-fn a_snapshot_that_is_being_encoded_is_announced() {
+fn pending_snapshot_is_announced() {
     let mut replica = leading(3);
-    let question = PeerMessage::GetSnapshot { op: op(0), offset: 0 };
-    replica.on_peer_message(0, id(1), life(1), question.clone());
+    let request = PeerMessage::GetSnapshot { op: op(0), offset: 0 };
+    replica.on_peer_message(0, id(1), incarnation_of(1), request.clone());
     assert_eq!(drain(&mut replica), [], "there is no state yet");
-    ask(&mut replica, 0, 1, 1, &set("v"));
+    submit(&mut replica, 0, 1, 1, &set("v"));
     drain(&mut replica);
     replica.on_quorum(0, op(1));
     drain(&mut replica);
-    replica.on_peer_message(0, id(1), life(1), question);
+    replica.on_peer_message(0, id(1), incarnation_of(1), request);
     let (view, total_bytes, offset) = (View(0), 0, 0);
     let chunk = PeerMessage::SnapshotChunk { view, op: op(1), total_bytes, offset, bytes: Bytes::new() };
     let actions = drain(&mut replica);
@@ -65,12 +64,17 @@ fn a_snapshot_that_is_being_encoded_is_announced() {
     assert_eq!(actions[1..], [Action::Send { to: id(1), message: chunk }]);
 }
 
-/// Storage has snapshots made now and then; one that somebody fetches stays until it is there.
+/// The periodic snapshots for storage must not displace one that is being transferred.
 #[test]
-fn a_snapshot_that_is_being_fetched_is_not_replaced() {
+fn snapshot_in_transfer_is_not_replaced() {
     let mut replica = leading(3);
     let offered = |replica: &mut Replica| {
-        replica.on_peer_message(MS, id(1), life(1), PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+        replica.on_peer_message(
+            MS,
+            id(1),
+            incarnation_of(1),
+            PeerMessage::GetSnapshot { op: op(0), offset: 0 },
+        );
         let chunk = |action| match action {
             Action::Send { message: PeerMessage::SnapshotChunk { op, total_bytes, .. }, .. } => {
                 Some((op.0, total_bytes))
@@ -79,46 +83,46 @@ fn a_snapshot_that_is_being_fetched_is_not_replaced() {
         };
         drain(replica).into_iter().find_map(chunk)
     };
-    ask(&mut replica, 0, 1, 1, &set("v"));
+    submit(&mut replica, 0, 1, 1, &set("v"));
     drain(&mut replica);
     replica.on_quorum(0, op(1));
     assert_eq!(offered(&mut replica), Some((1, 0)), "it is being encoded");
     replica.on_snapshot(MS, op(1), Bytes::from_static(b"first"));
     assert_eq!(offered(&mut replica), Some((1, 5)));
-    ask(&mut replica, 0, 2, 1, &set("v"));
+    submit(&mut replica, 0, 2, 1, &set("v"));
     drain(&mut replica);
     replica.on_quorum(0, op(2));
     replica.on_snapshot(MS, op(2), Bytes::from_static(b"second"));
     assert_eq!(offered(&mut replica), Some((1, 5)));
-    // Not for ever: after ten seconds in which nobody asked, the next one is taken.
+    // After ten idle seconds the snapshot expires, and the next request takes a new one.
     replica.on_tick(11_000 * MS);
     drain(&mut replica);
     assert_eq!(offered(&mut replica).map(|(op, _)| op), Some(2));
 }
 
-/// Otherwise the log behind it would be gone by then, and the member fetch the state again and again.
+/// Otherwise the log after the snapshot would be compacted, and the member would fetch snapshots for ever.
 #[test]
-fn a_member_has_time_to_take_a_large_state_over() {
+fn log_is_reserved_while_receiver_restores() {
     let mut replica = leading(3);
-    ask(&mut replica, 0, 1, 1, &set("v"));
+    submit(&mut replica, 0, 1, 1, &set("v"));
     drain(&mut replica);
     replica.on_quorum(0, op(1));
-    replica.on_peer_message(0, id(1), life(1), PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+    replica.on_peer_message(0, id(1), incarnation_of(1), PeerMessage::GetSnapshot { op: op(0), offset: 0 });
     replica.on_snapshot(0, op(1), vec![0; 200 << 20].into());
-    for (ms, kept) in [(19_999, Some(op(1))), (20_000, None)] {
+    for (ms, reserved) in [(19_999, Some(op(1))), (20_000, None)] {
         replica.on_tick(ms * MS);
-        assert_eq!(replica.fetchers().map(|(_, holds)| holds).min(), kept);
+        assert_eq!(replica.snapshot_receivers().map(|(_, holds)| holds).min(), reserved);
     }
 }
 
-/// Under full load the log grows faster than a snapshot is written: it would be out of date each time.
+/// Under full load the log grows faster than a snapshot is encoded, so every snapshot would arrive outdated.
 #[test]
-fn the_log_behind_a_snapshot_may_take_the_room_of_a_state() {
+fn reserved_log_may_grow_to_state_limit() {
     let mut replica = leading_with(ReplicaConfig { log_bytes_max: 100, ..config(0, 3) });
     replica.set_state_bytes_max(1 << 20);
     let write = |replica: &mut Replica, ops: std::ops::RangeInclusive<u64>| {
         for at in ops {
-            ask(replica, 0, 7, at, &set(&"v".repeat(1000)));
+            submit(replica, 0, 7, at, &set(&"v".repeat(1000)));
             drain(replica);
             replica.on_quorum(0, op(at));
         }
@@ -126,44 +130,49 @@ fn the_log_behind_a_snapshot_may_take_the_room_of_a_state() {
         (replica.status().log_first_op.0, replica.status().log_bytes)
     };
     write(&mut replica, 1..=1);
-    replica.on_peer_message(0, id(1), life(1), PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+    replica.on_peer_message(0, id(1), incarnation_of(1), PeerMessage::GetSnapshot { op: op(0), offset: 0 });
     assert_eq!(write(&mut replica, 2..=500).0, 2);
     replica.on_acked(id(1), op(400));
     assert_eq!(write(&mut replica, 501..=501).0, 401, "only what it lacks");
-    assert!(write(&mut replica, 502..=2000).1 <= 1 << 20, "and no more than that room");
+    assert!(write(&mut replica, 502..=2000).1 <= 1 << 20, "bounded by the state limit");
 }
 
-/// Not with every question: each attempt copies the state.
+/// Each attempt copies the state, so requests must not trigger one each.
 #[test]
-fn a_snapshot_that_fails_is_tried_again_later() {
+fn failed_snapshot_is_retried_after_delay() {
     let mut replica = leading(3);
-    ask(&mut replica, 0, 1, 1, &set("v"));
+    submit(&mut replica, 0, 1, 1, &set("v"));
     drain(&mut replica);
     replica.on_quorum(0, op(1));
-    let mut begins = |at, fails| {
-        replica.on_peer_message(at, id(1), life(1), PeerMessage::GetSnapshot { op: op(0), offset: 0 });
-        let begins = drain(&mut replica).iter().any(|action| matches!(action, Action::EncodeSnapshot(_)));
+    let mut encodes = |at, fails| {
+        replica.on_peer_message(
+            at,
+            id(1),
+            incarnation_of(1),
+            PeerMessage::GetSnapshot { op: op(0), offset: 0 },
+        );
+        let encodes = drain(&mut replica).iter().any(|action| matches!(action, Action::EncodeSnapshot(_)));
         if fails {
             replica.on_snapshot_failed(at);
         }
-        begins
+        encodes
     };
-    assert!(begins(MS, true));
-    assert!(!begins(2 * MS, false));
-    assert!(begins(10_001 * MS, false));
+    assert!(encodes(MS, true));
+    assert!(!encodes(2 * MS, false));
+    assert!(encodes(10_001 * MS, false));
 }
 
 /// The commits of a busy leader wait for a few packets of a snapshot at most.
 #[test]
-fn a_busy_leader_gives_little_at_a_time() {
+fn busy_donor_paces_snapshot() {
     let mut replica = leading(3);
     let commit = |replica: &mut Replica, at: u64| {
-        ask(replica, 0, at, 1, &set("v"));
+        submit(replica, 0, at, 1, &set("v"));
         drain(replica);
         replica.on_quorum(0, op(at));
         drain(replica);
     };
-    let given = |replica: &mut Replica| {
+    let bytes_sent = |replica: &mut Replica| {
         let bytes = |action| match action {
             Action::Send { message: PeerMessage::SnapshotChunk { bytes, .. }, .. } => bytes.len(),
             _ => 0,
@@ -171,48 +180,48 @@ fn a_busy_leader_gives_little_at_a_time() {
         drain(replica).into_iter().map(bytes).sum::<usize>()
     };
     commit(&mut replica, 1);
-    let question = |offset| PeerMessage::GetSnapshot { op: op(u64::from(offset > 0)), offset };
-    replica.on_peer_message(0, id(1), life(1), question(0));
+    let request = |offset| PeerMessage::GetSnapshot { op: op(u64::from(offset > 0)), offset };
+    replica.on_peer_message(0, id(1), incarnation_of(1), request(0));
     replica.on_snapshot(0, op(1), vec![7; 1_000_000].into());
     drain(&mut replica);
-    replica.on_peer_message(0, id(1), life(1), question(0));
-    assert_eq!(given(&mut replica), 32 << 10, "it has nothing else to do");
+    replica.on_peer_message(0, id(1), incarnation_of(1), request(0));
+    assert_eq!(bytes_sent(&mut replica), 32 << 10, "an idle donor is not paced");
 
     commit(&mut replica, 2);
-    replica.on_peer_message(MS, id(1), life(1), question(32 << 10));
-    let portion = given(&mut replica);
-    assert_eq!(portion, 4 * replica.peers.chunk_bytes(id(1)));
+    replica.on_peer_message(MS, id(1), incarnation_of(1), request(32 << 10));
+    let burst = bytes_sent(&mut replica);
+    assert_eq!(burst, 4 * replica.peers.chunk_bytes(id(1)));
     replica.on_tick(MS + 150_000);
-    assert_eq!((given(&mut replica), replica.next_deadline()), (0, Some(MS + 200_000)));
+    assert_eq!((bytes_sent(&mut replica), replica.next_deadline()), (0, Some(MS + 200_000)));
     replica.on_tick(MS + 200_000);
-    assert_eq!(given(&mut replica), portion, "a gap between two requests is no idleness");
+    assert_eq!(bytes_sent(&mut replica), burst, "a gap between two requests does not count as idle");
     replica.on_tick(4 * MS);
-    assert_eq!(given(&mut replica), (32 << 10) - 2 * portion, "nobody has asked for anything else since");
+    assert_eq!(bytes_sent(&mut replica), (32 << 10) - 2 * burst, "the donor is idle again");
 
     let before = replica.log().payload_bytes();
     (3..100).for_each(|at| commit(&mut replica, at));
-    replica.on_peer_message(5 * MS, id(1), life(1), question(64 << 10));
-    let (more, grown) = (given(&mut replica), replica.log().payload_bytes() - before);
-    assert!(more > portion && more >= 3 * grown, "{more} bytes stay ahead of a log that grew by {grown}");
+    replica.on_peer_message(5 * MS, id(1), incarnation_of(1), request(64 << 10));
+    let (more, grown) = (bytes_sent(&mut replica), replica.log().payload_bytes() - before);
+    assert!(more > burst && more >= 3 * grown, "{more} bytes stay ahead of a log that grew by {grown}");
 
-    replica.leave_pace_to_device(true);
+    replica.set_device_pacing(true);
     commit(&mut replica, 100);
-    replica.on_peer_message(6 * MS, id(1), life(1), question(96 << 10));
-    assert_eq!(given(&mut replica), 32 << 10);
-    assert_eq!(replica.transfer_bytes_per_s().map(u64::from), Some(portion as u64 * 5000));
+    replica.on_peer_message(6 * MS, id(1), incarnation_of(1), request(96 << 10));
+    assert_eq!(bytes_sent(&mut replica), 32 << 10);
+    assert_eq!(replica.transfer_bytes_per_s().map(u64::from), Some(burst as u64 * 5000));
 }
 
-/// Two that lost their memory at once get it one after the other: each snapshot takes memory.
+/// Each snapshot takes memory, so two recovering members are served in turn.
 #[test]
-fn the_next_one_waits_until_a_snapshot_is_written() {
+fn second_receiver_waits_for_first_encoding() {
     let mut replica = leading(3);
-    ask(&mut replica, 0, 1, 1, &set("v"));
+    submit(&mut replica, 0, 1, 1, &set("v"));
     drain(&mut replica);
     replica.on_quorum(0, op(1));
     drain(&mut replica);
-    let ask_for = |replica: &mut Replica, member: u8, op: OpNumber| {
-        let question = PeerMessage::GetSnapshot { op, offset: 0 };
-        replica.on_peer_message(MS, id(member), life(member), question);
+    let request_snapshot = |replica: &mut Replica, member: u8, op: OpNumber| {
+        let request = PeerMessage::GetSnapshot { op, offset: 0 };
+        replica.on_peer_message(MS, id(member), incarnation_of(member), request);
         let mut actions = drain(replica);
         let encodes = matches!(actions[0], Action::EncodeSnapshot(_));
         match actions.pop() {
@@ -224,127 +233,136 @@ fn the_next_one_waits_until_a_snapshot_is_written() {
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(ask_for(&mut replica, 1, op(0)), (true, 1, Bytes::new()));
-    assert_eq!(ask_for(&mut replica, 2, op(0)), (false, 1, Bytes::new()));
-    let (parts, stream) = SnapshotStream::new(5);
+    assert_eq!(request_snapshot(&mut replica, 1, op(0)), (true, 1, Bytes::new()));
+    assert_eq!(request_snapshot(&mut replica, 2, op(0)), (false, 1, Bytes::new()));
+    let (chunks, stream) = SnapshotStream::new(5);
     replica.on_snapshot_stream(MS, op(1), stream);
-    assert_eq!(ask_for(&mut replica, 2, op(1)), (false, 1, Bytes::new()));
-    parts.send(Bytes::from_static(b"first")).unwrap();
-    assert_eq!(ask_for(&mut replica, 1, op(1)), (false, 1, Bytes::from_static(b"first")));
-    assert_eq!(ask_for(&mut replica, 2, op(1)), (true, 1, Bytes::new()));
+    assert_eq!(request_snapshot(&mut replica, 2, op(1)), (false, 1, Bytes::new()));
+    chunks.send(Bytes::from_static(b"first")).unwrap();
+    assert_eq!(request_snapshot(&mut replica, 1, op(1)), (false, 1, Bytes::from_static(b"first")));
+    assert_eq!(request_snapshot(&mut replica, 2, op(1)), (true, 1, Bytes::new()));
 }
 
-/// A state that is written slowly ends no transfer: its reader hears that there is more to come.
+/// A slow encoder must not make the transfer time out.
 #[test]
-fn who_waits_for_more_is_told_so() {
+fn slow_encoder_sends_keepalive() {
     let mut replica = leading(3);
-    ask(&mut replica, 0, 1, 1, &set("v"));
+    submit(&mut replica, 0, 1, 1, &set("v"));
     drain(&mut replica);
     replica.on_quorum(0, op(1));
-    let question = PeerMessage::GetSnapshot { op: op(1), offset: 0 };
-    replica.on_peer_message(0, id(1), life(1), question.clone());
-    let (_parts, stream) = SnapshotStream::new(1_000_000);
+    let request = PeerMessage::GetSnapshot { op: op(1), offset: 0 };
+    replica.on_peer_message(0, id(1), incarnation_of(1), request.clone());
+    let (_chunks, stream) = SnapshotStream::new(1_000_000);
     replica.on_snapshot_stream(0, op(1), stream);
     drain(&mut replica);
-    replica.on_peer_message(MS, id(1), life(1), question.clone());
-    assert_eq!(drain(&mut replica), [], "it will be there in a moment");
-    replica.on_peer_message(100 * MS, id(1), life(1), question);
+    replica.on_peer_message(MS, id(1), incarnation_of(1), request.clone());
+    assert_eq!(drain(&mut replica), [], "no keepalive is due yet");
+    replica.on_peer_message(100 * MS, id(1), incarnation_of(1), request);
     let (view, total_bytes, offset, bytes) = (View(0), 0, 0, Bytes::new());
     let chunk = PeerMessage::SnapshotChunk { view, op: op(1), total_bytes, offset, bytes };
     assert!(drain(&mut replica).contains(&Action::Send { to: id(1), message: chunk }));
 }
 
-/// What a client is told of the state: op, length of the whole, and the part.
-fn copied(replica: &mut Replica, question: GetCopy) -> (u64, u64, Vec<u8>) {
-    replica.on_get_copy(MS, address(9), question);
-    let parts = drain(replica).into_iter().filter_map(|action| match action {
+/// Requests a backup chunk, and returns the op, the total length and the bytes.
+fn backup_chunk(replica: &mut Replica, request: SnapshotRequest) -> (u64, u64, Vec<u8>) {
+    replica.on_get_copy(MS, address(9), request);
+    let chunks = drain(replica).into_iter().filter_map(|action| match action {
         Action::Reply { to, bytes } if to == address(9) => {
-            assert!(bytes.len() <= question.bytes, "no more than was asked with");
+            assert!(bytes.len() <= request.bytes, "the response is no larger than the request");
             let Ok(Packet::Copy(part)) = Packet::parse(&bytes) else { panic!("{bytes:?}") };
-            assert_eq!((part.nonce, part.offset), (7, question.offset.min(part.total_bytes)));
+            assert_eq!((part.nonce, part.offset), (7, request.offset.min(part.total_bytes)));
             Some((part.op.0, part.total_bytes, part.bytes.to_vec()))
         }
         _ => None,
     });
-    parts.last().expect("an answer")
+    chunks.last().expect("an answer")
 }
 
 #[test]
-fn a_client_gets_a_copy_in_portions_of_its_question() {
+fn backup_chunks_fit_request_size() {
     let mut replica = leading(3);
-    ask(&mut replica, 0, 1, 1, &set("v"));
+    submit(&mut replica, 0, 1, 1, &set("v"));
     drain(&mut replica);
     replica.on_quorum(0, op(1));
-    let question = GetCopy { nonce: 7, op: op(0), oldest: op(1), offset: 0, bytes: 43 };
-    assert_eq!(copied(&mut replica, question), (1, 0, Vec::new()), "it is being encoded");
+    let request = SnapshotRequest { nonce: 7, op: op(0), oldest: op(1), offset: 0, bytes: 43 };
+    assert_eq!(backup_chunk(&mut replica, request), (1, 0, Vec::new()), "it is being encoded");
     replica.on_snapshot(MS, op(1), Bytes::from_static(b"first"));
-    assert_eq!(copied(&mut replica, question), (1, 5, b"fir".to_vec()));
-    let rest = GetCopy { op: op(1), offset: 3, ..question };
-    assert_eq!(copied(&mut replica, rest), (1, 5, b"st".to_vec()));
-    replica.on_get_copy(MS, address(9), GetCopy { offset: u64::MAX, ..rest });
+    assert_eq!(backup_chunk(&mut replica, request), (1, 5, b"fir".to_vec()));
+    let rest = SnapshotRequest { op: op(1), offset: 3, ..request };
+    assert_eq!(backup_chunk(&mut replica, rest), (1, 5, b"st".to_vec()));
+    replica.on_get_copy(MS, address(9), SnapshotRequest { offset: u64::MAX, ..rest });
     assert_eq!(drain(&mut replica), []);
-    // It is too old for somebody who begins later.
-    let later = GetCopy { oldest: op(2), ..question };
-    assert_eq!(copied(&mut replica, later), (1, 0, Vec::new()));
+    // The snapshot is too old for a client that starts later.
+    let later = SnapshotRequest { oldest: op(2), ..request };
+    assert_eq!(backup_chunk(&mut replica, later), (1, 0, Vec::new()));
 }
 
-/// A leader whose member 1 has begun to read a snapshot that is far from written.
-fn giving() -> (Replica, std::sync::mpsc::SyncSender<Bytes>) {
+/// Returns a leader that is still encoding a snapshot for member 1.
+fn encoding_donor() -> (Replica, std::sync::mpsc::SyncSender<Bytes>) {
     let mut replica = leading(3);
-    ask(&mut replica, 0, 1, 1, &set("v"));
+    submit(&mut replica, 0, 1, 1, &set("v"));
     drain(&mut replica);
     replica.on_quorum(0, op(1));
-    from(&mut replica, 0, 1, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
-    let (parts, stream) = SnapshotStream::new(1 << 20);
-    parts.send(vec![7; 64 << 10].into()).unwrap();
+    deliver(&mut replica, 0, 1, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+    let (chunks, stream) = SnapshotStream::new(1 << 20);
+    chunks.send(vec![7; 64 << 10].into()).unwrap();
     replica.on_snapshot_stream(0, op(1), stream);
-    (replica, parts)
+    (replica, chunks)
 }
 
-/// The second in which member 2 gets its turn while member 1 says this once a second.
-fn turn_beside(says: impl Fn(u64) -> Option<PeerMessage>) -> Option<u64> {
-    let (mut replica, _parts) = giving();
+/// Returns the second in which member 2 gets a snapshot, while member 1 sends the result of `first_reader` every second.
+fn second_reader_served_at(first_reader: impl Fn(u64) -> Option<PeerMessage>) -> Option<u64> {
+    let (mut replica, _chunks) = encoding_donor();
     (1..30).find(|second| {
         let now = second * 1000 * MS;
-        if let Some(message) = says(*second) {
-            from(&mut replica, now, 1, message);
+        if let Some(message) = first_reader(*second) {
+            deliver(&mut replica, now, 1, message);
         }
-        let actions = from(&mut replica, now, 2, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+        let actions = deliver(&mut replica, now, 2, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
         actions.iter().any(|action| matches!(action, Action::EncodeSnapshot(_)))
     })
 }
 
 #[test]
-fn who_does_not_get_on_with_a_snapshot_holds_nobody_up() {
+fn stalled_receiver_yields_to_waiting_one() {
     let reads = |offset| Some(PeerMessage::GetSnapshot { op: op(1), offset });
     let repairs = PeerMessage::NeedPrepares { view: View(0), have: op(1), upto: op(2) };
-    assert_eq!(turn_beside(|_| None), Some(3), "it is gone");
-    assert_eq!(turn_beside(|_| reads(0)), Some(3), "it is heard, and hears nothing");
-    assert_eq!(turn_beside(|_| Some(repairs.clone())), Some(3), "it has caught up by the log");
-    assert_eq!(turn_beside(reads), None, "it is slow");
-    assert_eq!(turn_beside(|_| reads(60 << 10)), None, "it waits for what is not written yet");
+    assert_eq!(second_reader_served_at(|_| None), Some(3), "it is gone");
+    assert_eq!(second_reader_served_at(|_| reads(0)), Some(3), "it sends but does not receive");
+    assert_eq!(second_reader_served_at(|_| Some(repairs.clone())), Some(3), "it has caught up by the log");
+    assert_eq!(second_reader_served_at(reads), None, "it is slow");
+    assert_eq!(second_reader_served_at(|_| reads(60 << 10)), None, "it waits for the encoder");
 }
 
-/// It holds a copy of the state, and the thread that writes it.
+/// An unread snapshot holds a copy of the state and an encoder thread.
 #[test]
-fn a_snapshot_that_was_left_unread_is_not_kept_by_repairs() {
-    let (mut replica, _parts) = giving();
-    from(&mut replica, 9000 * MS, 1, PeerMessage::NeedPrepares { view: View(0), have: op(1), upto: op(2) });
+fn repairs_do_not_keep_unread_snapshot_alive() {
+    let (mut replica, _chunks) = encoding_donor();
+    deliver(
+        &mut replica,
+        9000 * MS,
+        1,
+        PeerMessage::NeedPrepares { view: View(0), have: op(1), upto: op(2) },
+    );
     replica.on_tick(10_000 * MS);
-    assert_eq!(replica.fetchers().map(|(_, holds)| holds).min(), None);
+    assert_eq!(replica.snapshot_receivers().map(|(_, holds)| holds).min(), None);
 }
 
 #[test]
-fn who_asks_for_what_is_forgotten_waits_for_no_writer() {
+fn request_for_discarded_offset_counts_as_stall() {
     let mut replica = leading(3);
-    ask(&mut replica, 0, 1, 1, &set("v"));
+    submit(&mut replica, 0, 1, 1, &set("v"));
     drain(&mut replica);
     replica.on_quorum(0, op(1));
-    from(&mut replica, 0, 1, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+    deliver(&mut replica, 0, 1, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
     replica.on_snapshot_stream(0, op(1), SnapshotStream::as_read(&vec![7; 8 << 20].into()));
     for (ms, offset) in [(0, 5 << 20), (1, 1), (2000, 1)] {
-        from(&mut replica, ms * MS, 1, PeerMessage::GetSnapshot { op: op(1), offset });
+        deliver(&mut replica, ms * MS, 1, PeerMessage::GetSnapshot { op: op(1), offset });
     }
-    from(&mut replica, 3001 * MS, 2, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
-    assert_eq!(replica.fetchers().collect::<Vec<_>>(), [(id(2), op(1))], "the stalled member yields");
+    deliver(&mut replica, 3001 * MS, 2, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+    assert_eq!(
+        replica.snapshot_receivers().collect::<Vec<_>>(),
+        [(id(2), op(1))],
+        "the stalled member yields"
+    );
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 fn first_write(replica: &mut Replica, client: u64) -> ReplyStatus {
-    ask(replica, 0, client, 1, &set("v"));
+    submit(replica, 0, client, 1, &set("v"));
     let mut actions = drain(replica);
     replica.on_quorum(0, replica.log().last_op());
     actions.extend(drain(replica));
@@ -11,7 +11,7 @@ fn first_write(replica: &mut Replica, client: u64) -> ReplyStatus {
 }
 
 #[test]
-fn the_first_write_of_an_evicted_session_is_not_applied_again() {
+fn evicted_first_write_is_not_reapplied() {
     const CAPACITY: u64 = 4;
     let mut replica = leading_with(ReplicaConfig { client_sessions_max: CAPACITY as usize, ..config(0, 3) });
     for newest in 1..=30 * CAPACITY {

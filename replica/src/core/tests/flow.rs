@@ -6,7 +6,7 @@ use super::*;
 use crate::core::config::WINDOW_BYTES_MAX;
 use crate::core::snapshot::SnapshotStream;
 use crate::core::transfer::{Chunk, ChunkResult, Download, Fetch, Restorer};
-use crate::machine::{Image, Maker};
+use crate::machine::{Factory, Image};
 use crate::wire::peer::ViewStart;
 
 /// Keeps a leader of three busy for a second, while its followers acknowledge after these delays in milliseconds. Returns the committed
@@ -24,7 +24,7 @@ fn replicate(delays: [u64; 2]) -> (u64, [u64; 2]) {
         }
         while clients < leader.commit().0 + 500 {
             clients += 1;
-            ask(&mut leader, now, clients, 1, &command);
+            submit(&mut leader, now, clients, 1, &command);
         }
         leader.on_tick(now);
         for action in drain(&mut leader) {
@@ -46,17 +46,17 @@ fn replicate(delays: [u64; 2]) -> (u64, [u64; 2]) {
 }
 
 #[test]
-fn the_window_follows_the_quorum() {
+fn window_follows_quorum() {
     let (ops, batches) = replicate([30, 30]);
     assert!(ops >= 28 * 500, "{ops} ops in 33 round trips");
     assert!(batches.iter().all(|batches| *batches <= ops + 550), "{batches:?} batches for {ops} ops");
 
-    let (beside_distant, [_, distant]) = replicate([30, 70]);
-    assert_eq!(beside_distant, ops);
+    let (ops_with_distant, [_, distant]) = replicate([30, 70]);
+    assert_eq!(ops_with_distant, ops);
     assert!((ops * 9 / 10..=ops + 550).contains(&distant), "the distant follower got {distant} of {ops}");
 
-    let (beside_silent, [_, silent]) = replicate([30, 10_000]);
-    assert_eq!(beside_silent, ops);
+    let (ops_with_silent, [_, silent]) = replicate([30, 10_000]);
+    assert_eq!(ops_with_silent, ops);
     assert!(silent < 100, "the silent follower got {silent} batches");
 }
 
@@ -64,7 +64,7 @@ fn the_window_follows_the_quorum() {
 fn small_writes_do_not_overtake_a_large_one_that_waits() {
     let mut leader = leading_with(ReplicaConfig { window_ops: 8, ..config(0, 3) });
     for client in 1..=30 {
-        ask(&mut leader, 0, client, 1, &set(&"v".repeat(if client == 7 { 1000 } else { 1 })));
+        submit(&mut leader, 0, client, 1, &set(&"v".repeat(if client == 7 { 1000 } else { 1 })));
     }
     let mut answered = replies(&drain(&mut leader));
     while leader.commit() < leader.log().last_op() {
@@ -93,7 +93,7 @@ fn transfer(
             return (ctx.now / (30 * MS), responses);
         }
         while let Some(Action::Send { message, .. }) = ctx.output.pop() {
-            for response in sent(&from(donor, ctx.now, 1, message), 1) {
+            for response in sent(&deliver(donor, ctx.now, 1, message), 1) {
                 responses += 1;
                 link.extend((responses % period != 0).then(|| (ctx.now + 30 * MS, response.clone())));
             }
@@ -102,13 +102,13 @@ fn transfer(
 }
 
 #[test]
-fn a_follower_continues_a_stalled_fetch() {
+fn follower_continues_stalled_fetch() {
     let (mut replica, view) = (follower(2, 3), View(1));
     let start = ViewStart { origin: View(0), length: op(9), last_op: op(9), commit: op(0) };
-    from(&mut replica, 0, 1, PeerMessage::StartView { view, start });
+    deliver(&mut replica, 0, 1, PeerMessage::StartView { view, start });
     replica.on_frozen(0, 0);
     let payload = payload(&[(1, 1, &get())]);
-    from(
+    deliver(
         &mut replica,
         0,
         1,
@@ -116,14 +116,14 @@ fn a_follower_continues_a_stalled_fetch() {
     );
     replica.on_tick(1000 * MS);
     drain(&mut replica);
-    let actions = from(&mut replica, 1000 * MS, 1, PeerMessage::StartView { view, start });
+    let actions = deliver(&mut replica, 1000 * MS, 1, PeerMessage::StartView { view, start });
     assert_eq!(sent(&actions, 1), [&PeerMessage::GetState { view, after: op(1), upto: op(9) }]);
 }
 
 fn donor_of(ops: u64) -> Replica {
     let mut donor = leading(3);
     for client in 1..=ops {
-        ask(&mut donor, 0, client, 1, &set(&"v".repeat(300)));
+        submit(&mut donor, 0, client, 1, &set(&"v".repeat(300)));
         drain(&mut donor);
         donor.on_quorum(0, op(client));
     }
@@ -132,16 +132,16 @@ fn donor_of(ops: u64) -> Replica {
 }
 
 #[test]
-fn a_snapshot_takes_few_round_trips_and_survives_loss() {
+fn snapshot_transfer_is_pipelined_and_survives_loss() {
     let value: Vec<u8> = (0..3u32 << 20).flat_map(u32::to_le_bytes).collect();
     let pair = [&[0][..], &(value.len() as u32).to_le_bytes(), &value].concat();
     let mut state = donor_of(1).service().snapshot(op(1));
     (state.image, state.contents) = (Image::new(7, move |out| out.write_all(&pair)), 0);
-    let (snapshot, restorer) = (state.encode(), Restorer::new(Maker::default(), &Store::default()));
+    let (snapshot, restorer) = (state.encode(), Restorer::new(Factory::default(), &Store::default()));
     // One block per round trip would take 384.
     for (period, round_trips_max) in [(u64::MAX, 12), (13_001, 25), (997, 450)] {
         let (mut donor, mut ctx) = (donor_of(1), Context::new(0, config(1, 3)));
-        from(&mut donor, 0, 1, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+        deliver(&mut donor, 0, 1, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
         donor.on_snapshot_stream(0, op(1), SnapshotStream::as_read(&snapshot));
         let mut download = Download::new(&ctx);
         let (round_trips, chunks) = transfer(&mut donor, &mut ctx, period, |ctx, response| {
@@ -162,7 +162,7 @@ fn a_snapshot_takes_few_round_trips_and_survives_loss() {
 }
 
 #[test]
-fn a_log_takes_few_round_trips_and_survives_loss() {
+fn log_transfer_is_pipelined_and_survives_loss() {
     for (period, round_trips_max) in [(u64::MAX, 8), (997, 100)] {
         let (mut donor, mut ctx) = (donor_of(10_000), Context::new(0, config(1, 3)));
         let (mut fetch, mut fetched) =

@@ -1,28 +1,28 @@
-//! Apply what is committed, ask for what is missing.
+//! Tests of the follower: applying commits, repairing gaps and catching up from a snapshot.
 
 use super::*;
 use crate::core::status::Transfer;
 
-/// The leader's batch of one op arrives; the key is the op.
+/// Delivers op `at` in a batch of its own.
 fn log(replica: &mut Replica, now: u64, at: u64, commit: u64) {
     let payload = payload(&[(at, 1, &set(&at.to_string()))]);
     replica.on_logged(now, View(0), op(at), op(at), op(commit), &payload);
 }
 
-/// The questions among some actions.
-fn questions(actions: &[Action]) -> Vec<(u64, u64)> {
-    let question = |action: &Action| match action {
+/// Returns `(have, upto)` of each NeedPrepares.
+fn repair_requests(actions: &[Action]) -> Vec<(u64, u64)> {
+    let request = |action: &Action| match action {
         Action::Send { to, message: PeerMessage::NeedPrepares { view: View(0), have, upto } } => {
             assert_eq!(*to, id(0), "only the leader is asked");
             Some((have.0, upto.0))
         }
         _ => None,
     };
-    actions.iter().filter_map(question).collect()
+    actions.iter().filter_map(request).collect()
 }
 
 #[test]
-fn only_what_is_committed_and_held_is_applied() {
+fn applies_only_committed_and_logged_ops() {
     let mut replica = following(3);
     log(&mut replica, 0, 1, 0);
     log(&mut replica, 0, 2, 0);
@@ -40,7 +40,7 @@ fn only_what_is_committed_and_held_is_applied() {
 fn leader_and_follower_reach_the_same_state() {
     let (mut leader, mut follower) = (leading(3), following(3));
     for client in 1..=5 {
-        ask(&mut leader, 0, client, 1, &set(&client.to_string()));
+        submit(&mut leader, 0, client, 1, &set(&client.to_string()));
     }
     let [Action::Prepare { first, last, payload, .. }] = &drain(&mut leader)[..] else { panic!() };
     follower.on_logged(0, View(0), *first, *last, op(0), payload);
@@ -51,7 +51,7 @@ fn leader_and_follower_reach_the_same_state() {
 }
 
 #[test]
-fn another_view_is_another_matter() {
+fn ignores_ops_of_other_view() {
     let mut replica = following(3);
     replica.on_logged(0, View(1), op(1), op(1), op(1), &payload(&[(1, 1, &get())]));
     replica.on_commit(View(1), op(1));
@@ -61,76 +61,76 @@ fn another_view_is_another_matter() {
 }
 
 #[test]
-fn a_gap_is_asked_for_at_once_and_part_by_part() {
+fn gap_is_requested_immediately_in_ranges() {
     let mut replica = following_with(ReplicaConfig { repair_ops: 2, ..config(1, 3) });
     log(&mut replica, 0, 1, 0);
     replica.on_gap(0, op(1), op(6));
-    assert_eq!(questions(&drain(&mut replica)), [(1, 3)]);
+    assert_eq!(repair_requests(&drain(&mut replica)), [(1, 3)]);
     replica.on_gap(0, op(1), op(7));
-    assert_eq!(questions(&drain(&mut replica)), [], "one question at a time");
+    assert_eq!(repair_requests(&drain(&mut replica)), [], "one request at a time");
     log(&mut replica, 0, 2, 0);
-    assert_eq!(questions(&drain(&mut replica)), []);
+    assert_eq!(repair_requests(&drain(&mut replica)), []);
     log(&mut replica, 0, 3, 0);
-    assert_eq!(questions(&drain(&mut replica)), [(3, 5)], "an answer leads to the next question");
+    assert_eq!(repair_requests(&drain(&mut replica)), [(3, 5)], "a response triggers the next request");
     for at in 4..=7 {
         log(&mut replica, 0, at, 0);
     }
-    assert_eq!(questions(&drain(&mut replica)), [(5, 7)]);
+    assert_eq!(repair_requests(&drain(&mut replica)), [(5, 7)]);
     assert!(replica.next_deadline().unwrap() > MS * 5, "nothing is missing, nothing is due");
 }
 
 #[test]
-fn a_lost_question_is_repeated_with_patience() {
+fn repair_request_backs_off() {
     let mut replica = following(3);
     replica.on_gap(0, op(0), op(1));
     drain(&mut replica);
     let mut at = 0;
     for wait in [5, 10, 20, 40, 80, 160, 320, 640, 1000, 1000] {
         replica.on_tick(at + wait * MS - 1);
-        assert_eq!(questions(&drain(&mut replica)), []);
+        assert_eq!(repair_requests(&drain(&mut replica)), []);
         at += wait * MS;
         replica.on_tick(at);
-        assert_eq!(questions(&drain(&mut replica)), [(0, 1)], "after {wait} ms");
+        assert_eq!(repair_requests(&drain(&mut replica)), [(0, 1)], "after {wait} ms");
     }
 }
 
 #[test]
-fn a_commit_number_beyond_the_log_reveals_a_loss() {
+fn commit_beyond_log_triggers_repair() {
     let mut replica = following(3);
     replica.on_commit(View(0), op(2));
-    assert_eq!(questions(&drain(&mut replica)), [], "it may just have overtaken the Prepare");
+    assert_eq!(repair_requests(&drain(&mut replica)), [], "it may just have overtaken the Prepare");
     replica.on_tick(5 * MS);
-    assert_eq!(questions(&drain(&mut replica)), [(0, 2)]);
+    assert_eq!(repair_requests(&drain(&mut replica)), [(0, 2)]);
 
     let mut replica = following(3);
     replica.on_commit(View(0), op(1));
     log(&mut replica, MS, 1, 0);
     replica.on_tick(5 * MS);
-    assert_eq!(questions(&drain(&mut replica)), []);
+    assert_eq!(repair_requests(&drain(&mut replica)), []);
 }
 
-/// A long kernel log is handed over in parts, and its commit number with the first of them.
+/// A long kernel log is drained over several polls, and its commit number arrives with the first.
 #[test]
-fn what_is_still_being_handed_over_is_not_asked_for() {
+fn no_repair_while_kernel_log_drains() {
     let mut replica = following(3);
     replica.on_commit(View(0), op(10));
     for at in 1..=10 {
         let now = at * 4 * MS;
         log(&mut replica, now, at, 0);
         replica.on_tick(now + 4 * MS - 1);
-        assert_eq!(questions(&drain(&mut replica)), []);
+        assert_eq!(repair_requests(&drain(&mut replica)), []);
     }
     replica.on_tick(49 * MS);
-    assert_eq!(questions(&drain(&mut replica)), [], "nothing is missing");
+    assert_eq!(repair_requests(&drain(&mut replica)), [], "nothing is missing");
 
     log(&mut replica, 50 * MS, 11, 12);
     replica.on_commit(View(0), op(12));
     replica.on_tick(56 * MS);
-    assert_eq!(questions(&drain(&mut replica)), [(11, 12)], "until it stops");
+    assert_eq!(repair_requests(&drain(&mut replica)), [(11, 12)], "the drain has ended");
 }
 
 #[test]
-fn a_malformed_batch_stops_the_replica() {
+fn malformed_batch_stops_replica() {
     let good = payload(&[(1, 1, &get()), (2, 1, &get())]);
     let flaws = [
         (good.slice(..good.len() - 1), 2, "malformed"),
@@ -142,7 +142,7 @@ fn a_malformed_batch_stops_the_replica() {
     for (payload, last, text) in flaws {
         let mut replica = following(3);
         replica.on_logged(0, View(0), op(1), op(last), op(0), &payload);
-        assert_eq!(drain(&mut replica), [], "what is not committed is not looked at");
+        assert_eq!(drain(&mut replica), [], "uncommitted batches are not parsed");
         replica.on_commit(View(0), op(last));
         let [Action::Fatal(fatal)] = &drain(&mut replica)[..] else { panic!("{payload:?} {last}") };
         assert!(fatal.to_string().contains(text), "{fatal}");
@@ -150,19 +150,19 @@ fn a_malformed_batch_stops_the_replica() {
 }
 
 #[test]
-fn what_everybody_holds_is_forgotten_once_applied() {
+fn compacts_stable_ops_once_applied() {
     let mut replica = following(3);
     let stable = |at| PeerMessage::Stable { view: View(0), op: op(at) };
     for at in 1..=3 {
         log(&mut replica, 0, at, 0);
     }
     replica.on_commit(View(0), op(1));
-    replica.on_peer_message(0, id(0), life(0), stable(2));
+    replica.on_peer_message(0, id(0), incarnation_of(0), stable(2));
     assert_eq!(replica.status().log_first_op, op(2));
     replica.on_commit(View(0), op(3));
     assert_eq!(replica.status().log_first_op, op(3));
     introduce(&mut replica, 0, 2);
-    replica.on_peer_message(0, id(2), life(2), stable(3));
+    replica.on_peer_message(0, id(2), incarnation_of(2), stable(3));
     assert_eq!(replica.status().log_first_op, op(3), "only the leader can say so");
 }
 
@@ -170,7 +170,7 @@ fn what_everybody_holds_is_forgotten_once_applied() {
 fn snapshot_of_three() -> (Replica, Bytes) {
     let mut donor = leading(3);
     for client in 1..=3 {
-        ask(&mut donor, 0, client, 1, &set("v"));
+        submit(&mut donor, 0, client, 1, &set("v"));
         drain(&mut donor);
     }
     donor.on_quorum(0, op(3));
@@ -183,19 +183,19 @@ fn chunk(bytes: &Bytes, from: usize, to: usize) -> PeerMessage {
     PeerMessage::SnapshotChunk { view: View(0), op: op(3), total_bytes, offset, bytes }
 }
 
-/// What bent it may have been the way, so it is fetched again; three in a row are the donor's.
+/// The corruption may have happened in transit. Three in a row mean that the donor is faulty.
 #[test]
-fn a_snapshot_that_cannot_be_used_is_fetched_again() {
+fn corrupt_snapshot_is_fetched_again() {
     let (_, good) = snapshot_of_three();
     let bad: Bytes = good.iter().map(|byte| byte ^ 0x55).collect::<Vec<u8>>().into();
     let mut replica = following(3);
     let mut fetch = |bytes: &Bytes| {
         replica.on_gap(0, replica.status().last_op, op(5));
         let gone = PeerMessage::StateGone { view: View(0), oldest: op(3) };
-        replica.on_peer_message(0, id(0), life(0), gone);
-        replica.on_peer_message(0, id(2), life(2), chunk(bytes, 0, bytes.len()));
+        replica.on_peer_message(0, id(0), incarnation_of(0), gone);
+        replica.on_peer_message(0, id(2), incarnation_of(2), chunk(bytes, 0, bytes.len()));
         assert!(!drain(&mut replica).contains(&Action::Freeze), "only the leader was asked");
-        replica.on_peer_message(0, id(0), life(0), chunk(bytes, 0, bytes.len()));
+        replica.on_peer_message(0, id(0), incarnation_of(0), chunk(bytes, 0, bytes.len()));
         assert_eq!(drain(&mut replica), [Action::Freeze]);
         replica.on_frozen(0, 0);
         let fatal = drain(&mut replica).iter().any(|action| matches!(action, Action::Fatal(_)));
@@ -218,55 +218,60 @@ fn a_snapshot_that_cannot_be_used_is_fetched_again() {
 }
 
 #[test]
-fn a_download_restarts_if_its_length_changes() {
+fn download_restarts_if_length_changes() {
     let (_, good) = snapshot_of_three();
     let mut replica = following(3);
-    from(&mut replica, 0, 0, PeerMessage::StateGone { view: View(0), oldest: op(3) });
-    from(&mut replica, 0, 0, chunk(&good.slice(..50), 0, 10));
-    let actions = from(&mut replica, 0, 0, chunk(&good, 10, good.len()));
+    deliver(&mut replica, 0, 0, PeerMessage::StateGone { view: View(0), oldest: op(3) });
+    deliver(&mut replica, 0, 0, chunk(&good.slice(..50), 0, 10));
+    let actions = deliver(&mut replica, 0, 0, chunk(&good, 10, good.len()));
     assert_eq!(sent(&actions, 0), [&PeerMessage::GetSnapshot { op: op(0), offset: 0 }]);
-    from(&mut replica, 0, 0, chunk(&good, 0, good.len()));
+    deliver(&mut replica, 0, 0, chunk(&good, 0, good.len()));
     replica.on_frozen(0, 0);
     assert_eq!(replica.applied(), op(3));
 }
 
 #[test]
-fn whoever_fetches_a_state_says_how_far_it_is() {
+fn download_reports_progress() {
     const S: u64 = 1_000_000_000;
     let (_, bytes) = snapshot_of_three();
     let mut replica = following(3);
     replica.on_gap(0, op(0), op(5));
-    replica.on_peer_message(0, id(0), life(0), PeerMessage::StateGone { view: View(0), oldest: op(3) });
-    let (mut said, of_bytes) = (Vec::new(), bytes.len() as u64);
+    replica.on_peer_message(
+        0,
+        id(0),
+        incarnation_of(0),
+        PeerMessage::StateGone { view: View(0), oldest: op(3) },
+    );
+    let (mut reported, of_bytes) = (Vec::new(), bytes.len() as u64);
     for (second, at) in (0..10).enumerate() {
-        replica.on_peer_message(second as u64 * S, id(0), life(0), chunk(&bytes, at, at + 1));
+        replica.on_peer_message(second as u64 * S, id(0), incarnation_of(0), chunk(&bytes, at, at + 1));
         assert_eq!(replica.status().transfer, Some(Transfer { bytes: at as u64 + 1, of_bytes }));
         while let Some(action) = replica.next_action() {
-            if let Action::Say(News::Fetches { bytes, .. }) = action {
-                said.push(bytes);
+            if let Action::Say(ReplicaEvent::Fetches { bytes, .. }) = action {
+                reported.push(bytes);
             }
         }
     }
-    assert_eq!(said, [6], "every five seconds");
-    replica.on_peer_message(0, id(0), life(0), chunk(&bytes, 10, bytes.len()));
+    assert_eq!(reported, [6], "every five seconds");
+    replica.on_peer_message(0, id(0), incarnation_of(0), chunk(&bytes, 10, bytes.len()));
     assert_eq!(replica.status().transfer, None);
 }
 
 #[test]
-fn too_far_behind_a_follower_takes_a_snapshot() {
+fn lagging_follower_installs_snapshot() {
     let gone = PeerMessage::StateGone { view: View(0), oldest: op(3) };
     let mut replica = following(3);
     replica.on_gap(0, op(0), op(5));
     drain(&mut replica);
-    replica.on_peer_message(0, id(2), life(2), gone.clone());
+    replica.on_peer_message(0, id(2), incarnation_of(2), gone.clone());
     assert_eq!(drain(&mut replica), [], "only the leader can say so");
-    replica.on_peer_message(0, id(0), life(0), gone);
-    let asked = Action::Send { to: id(0), message: PeerMessage::GetSnapshot { op: op(0), offset: 0 } };
-    assert_eq!(drain(&mut replica), [asked]);
+    replica.on_peer_message(0, id(0), incarnation_of(0), gone);
+    let request = Action::Send { to: id(0), message: PeerMessage::GetSnapshot { op: op(0), offset: 0 } };
+    assert_eq!(drain(&mut replica), [request]);
 
     let (donor, bytes) = snapshot_of_three();
-    replica.on_peer_message(0, id(0), life(0), chunk(&bytes, 0, 50));
-    replica.on_peer_message(0, id(0), life(0), chunk(&bytes, 50, bytes.len()));
+    replica.on_peer_message(0, id(0), incarnation_of(0), chunk(&bytes, 0, 50));
+    replica.on_peer_message(0, id(0), incarnation_of(0), chunk(&bytes, 50, bytes.len()));
     assert_eq!(drain(&mut replica), [Action::Freeze]);
     replica.on_frozen(0, 0);
     let actions = drain(&mut replica);

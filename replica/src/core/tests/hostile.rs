@@ -14,8 +14,8 @@ fn forge(rng: &mut Rng, replica: &Replica) -> PeerMessage {
     let [a, b, c] = [(); 3].map(|()| op((replica.log().last_op().0 + rng.u64(..8)).saturating_sub(4)));
     let (nonce, incarnation) = (replica.recovery.nonce(), replica.config().incarnation);
     let start = ViewStart { origin: other, length: a, last_op: b, commit: c };
-    let who = Electorate::new(a, ReplicaSet::from_mask(rng.u32(..64)));
-    let (mask, write) = (who.voters().mask().to_le_bytes(), set("v"));
+    let voters = Voters::new(a, ReplicaSet::from_mask(rng.u32(..64)));
+    let (mask, write) = (voters.voters().mask().to_le_bytes(), set("v"));
     let command = if rng.u8(..8) == 0 { (0, 0, &mask[..]) } else { (9, 1, &write[..]) };
     let bytes = service::Service::<Store>::new(8).snapshot(a).encode();
     match rng.u8(..24) {
@@ -26,7 +26,7 @@ fn forge(rng: &mut Rng, replica: &Replica) -> PeerMessage {
         4 | 5 => PeerMessage::DoViewChangeAmong {
             view,
             vote: Vote { last_normal_view: other, last_op: a, commit: b },
-            who,
+            who: voters,
         },
         6 | 7 => PeerMessage::StartView { view, start },
         8 => PeerMessage::Recovery { nonce, view },
@@ -40,12 +40,12 @@ fn forge(rng: &mut Rng, replica: &Replica) -> PeerMessage {
         16 => PeerMessage::GetSnapshot { op: a, offset: rng.u64(..) >> rng.u8(..64) },
         17 => PeerMessage::SnapshotChunk { view, op: a, total_bytes: bytes.len() as u64, offset: 0, bytes },
         18 => PeerMessage::Fingerprint { op: a, fingerprint: 1, oldest: b },
-        19 => PeerMessage::Voters { who, members: rng.u8(..) },
+        19 => PeerMessage::Voters { who: voters, members: rng.u8(..) },
         20 => PeerMessage::Reach { payload_bytes: rng.u32(..) >> rng.u8(..32) },
         21 if rng.u8(..4) == 0 => PeerMessage::Met { incarnation, life: 1, in_view: view, held: a },
-        22 if rng.u8(..8) == 0 => {
-            PeerMessage::Place(replica.places().next(id(rng.u8(..6)), a, None, address(1)).into_tombstone())
-        }
+        22 if rng.u8(..8) == 0 => PeerMessage::Place(
+            replica.addresses().next(id(rng.u8(..6)), a, None, address(1)).into_tombstone(),
+        ),
         _ => PeerMessage::Host { unix_ms: rng.u64(..) >> rng.u8(..64), state_bytes: u64::MAX },
     }
 }
@@ -58,10 +58,15 @@ fn forged_messages_trip_no_assertion() {
         for round in 1..60 {
             network.run(rng.u64(..25));
             let replica = &mut network.replicas[rng.usize(..4)];
-            (0..3).for_each(|client| ask(replica, network.now, 3 * round + client, 1, &set("v")));
+            (0..3).for_each(|client| submit(replica, network.now, 3 * round + client, 1, &set("v")));
             for _ in 0..rng.u8(..12) {
                 let from = if rng.bool() { replica.leader().0 } else { rng.u8(..4) };
-                replica.on_peer_message(network.now, id(from), life(from), forge(&mut rng, replica));
+                replica.on_peer_message(
+                    network.now,
+                    id(from),
+                    incarnation_of(from),
+                    forge(&mut rng, replica),
+                );
                 replica.check_invariants();
                 roles.insert(replica.role());
             }

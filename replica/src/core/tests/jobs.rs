@@ -24,7 +24,7 @@ impl Group {
         for _ in 0..ms * MS / TICK_NS {
             let now = self.network.now;
             for (index, replica) in self.network.replicas.iter_mut().enumerate() {
-                replica.lend_jobs(false);
+                replica.enable_external_jobs(false);
                 let mut ops = 0..self.ops_per_tick[index];
                 if let Some(mut job) = self.running[index].take_if(|_| !ops.is_empty()) {
                     job.run(&mut || ops.next().is_some());
@@ -32,7 +32,7 @@ impl Group {
                 }
                 for _ in 0..if replica.is_leading() { writes_per_tick } else { 0 } {
                     self.clients += 1;
-                    ask(replica, now, self.clients, 1, &set("v"));
+                    submit(replica, now, self.clients, 1, &set("v"));
                 }
                 if replica.has_job() {
                     self.running[index] = replica.start_job(now);
@@ -48,7 +48,7 @@ impl Group {
     }
 
     /// The members that have emitted a matching event, in order.
-    fn reporters(&self, matches: impl Fn(&News) -> bool) -> Vec<u8> {
+    fn reporters(&self, matches: impl Fn(&ReplicaEvent) -> bool) -> Vec<u8> {
         let events = self
             .network
             .history
@@ -58,12 +58,12 @@ impl Group {
     }
 
     fn leaders(&self) -> Vec<u8> {
-        self.reporters(|event| matches!(event, News::Leads { .. }))
+        self.reporters(|event| matches!(event, ReplicaEvent::Leads { .. }))
     }
 }
 
 #[test]
-fn an_overloaded_leader_bounds_its_backlog_and_stays_in_office() {
+fn overloaded_leader_bounds_backlog_and_keeps_leading() {
     let mut group = Group::new([1; 3]);
     group.run(5000, 10);
     assert_eq!(group.leaders(), [0]);
@@ -73,7 +73,7 @@ fn an_overloaded_leader_bounds_its_backlog_and_stays_in_office() {
 }
 
 #[test]
-fn a_member_with_a_backlog_passes_its_view_on() {
+fn backlogged_member_declines_leadership() {
     for (ops_per_tick, next) in [([100, 1, 100], 2), ([100, 1, 1], 1), ([100; 3], 1)] {
         let mut group = Group::new(ops_per_tick);
         group.run(500, 10);
@@ -84,19 +84,19 @@ fn a_member_with_a_backlog_passes_its_view_on() {
 }
 
 #[test]
-fn a_leader_steps_down_only_when_it_hangs_and_another_does_not() {
+fn hung_leader_steps_down_only_for_healthy_voter() {
     for (ops_per_tick, leaders) in [([0, 9, 9], &[0, 1][..]), ([0; 3], &[0, 1, 2])] {
         let mut group = Group::new(ops_per_tick);
         group.run(2900, 1);
         assert_eq!(group.leaders(), [0]);
-        assert_eq!(group.reporters(|event| matches!(event, News::SlowCall { .. })), [0]);
+        assert_eq!(group.reporters(|event| matches!(event, ReplicaEvent::SlowCall { .. })), [0]);
         group.run(12_000, 0);
         assert_eq!(group.leaders(), leaders);
     }
 }
 
 #[test]
-fn a_replay_takes_one_view_and_reports_its_progress() {
+fn replay_takes_one_view_and_reports_progress() {
     let mut group = Group::new([0; 3]);
     group.run(5, 1000);
     group.run(100, 0);
@@ -105,11 +105,11 @@ fn a_replay_takes_one_view_and_reports_its_progress() {
     group.run(6000, 0);
     assert_eq!(group.leaders(), [0, 1]);
     assert!(group.network.replicas.iter().all(|replica| replica.applied() > op(1000)));
-    assert!(group.reporters(|event| matches!(event, News::Applying { .. })).contains(&1));
+    assert!(group.reporters(|event| matches!(event, ReplicaEvent::Applying { .. })).contains(&1));
 }
 
 #[test]
-fn a_follower_with_too_large_a_backlog_accepts_half_of_what_it_applies() {
+fn backlogged_follower_accepts_half_its_apply_rate() {
     let mut group = Group::new([1000, 1000, 1]);
     let limit = |group: &Group| {
         let limits = group.network.history.iter().filter_map(|(from, action)| match action {
@@ -128,11 +128,11 @@ fn a_follower_with_too_large_a_backlog_accepts_half_of_what_it_applies() {
 }
 
 #[test]
-fn a_leader_sends_nothing_beyond_a_limit_until_it_expires() {
+fn leader_respects_receive_limit_until_expiry() {
     let mut leader = leading(3);
-    from(&mut leader, 0, 2, PeerMessage::Backlog { view: View(0), limit: Some(op(1)), delay_ns: 0 });
+    deliver(&mut leader, 0, 2, PeerMessage::Backlog { view: View(0), limit: Some(op(1)), delay_ns: 0 });
     for (number, targets) in [(1, 0b110), (2, 0b010)] {
-        ask(&mut leader, 0, number, 1, &set("v"));
+        submit(&mut leader, 0, number, 1, &set("v"));
         drain(&mut leader);
         assert_eq!(leader.prepare_targets(op(number)).mask(), targets);
         ReplicaSet::from_mask(targets).iter().for_each(|member| leader.on_acked(member, op(number)));
@@ -145,10 +145,10 @@ fn a_leader_sends_nothing_beyond_a_limit_until_it_expires() {
 }
 
 #[test]
-fn a_slow_read_runs_once_despite_retries() {
+fn slow_read_runs_once_despite_retries() {
     let mut leader = leading(3);
-    leader.lend_jobs(false);
-    ask(&mut leader, 0, 1, READ | 1, &get());
+    leader.enable_external_jobs(false);
+    submit(&mut leader, 0, 1, READ | 1, &get());
     drain(&mut leader);
     leader.on_quorum(0, op(1));
     let (mut now, mut actions) = (0, Vec::new());
@@ -156,7 +156,7 @@ fn a_slow_read_runs_once_despite_retries() {
         let mut job = leader.start_job(now).unwrap();
         job.run(&mut || true);
         now += 100 * MS;
-        ask(&mut leader, now, 1, READ | 1, &get());
+        submit(&mut leader, now, 1, READ | 1, &get());
         leader.finish_job(now, job);
         actions.extend(drain(&mut leader));
     }
@@ -164,9 +164,9 @@ fn a_slow_read_runs_once_despite_retries() {
 }
 
 #[test]
-fn commits_and_snapshots_end_where_batches_do() {
+fn commits_and_snapshots_end_at_batch_boundaries() {
     let mut group = Group::new([1; 3]);
-    group.network.leader().set_pace(|config| config.snapshot_bytes = 1);
+    group.network.leader().update_config(|config| config.snapshot_bytes = 1);
     group.run(500, 3);
     let (mut ends, mut snapshots) = (vec![op(0)], 0);
     for (_, action) in &group.network.history {
@@ -189,20 +189,26 @@ fn commits_and_snapshots_end_where_batches_do() {
 
 /// D15. With J3, a crash would leave op 1 in the machine's files and not in the log.
 #[test]
-fn a_machine_on_disk_applies_only_stored_ops() {
+fn on_disk_machine_applies_only_stored_ops() {
     use crate::core::plant::{Plant, Plants};
     use crate::on_disk::{OnDisk, file_counter::FileCounter};
 
     for plants in [Plants::NONE, Plant::J3.into()] {
         let config = ReplicaConfig { durable: true, plants, ..config(1, 3) };
-        let machines = OnDisk::maker("unopened".into(), crate::on_disk::Lifetime::Durable, FileCounter::open);
-        let mut replica = crate::core::Replica::start_with(0, config, Memory::Nothing, machines).unwrap();
+        let machines =
+            OnDisk::factory("unopened".into(), crate::on_disk::Lifetime::Durable, FileCounter::open);
+        let mut replica =
+            crate::core::Replica::start_with(0, config, StoredState::Nothing, machines).unwrap();
         for message in [
-            PeerMessage::Founding { number: 0, answers: life(1), asks: false },
-            PeerMessage::Hello { config_hash: HASH, born: life(0) },
-            PeerMessage::Welcome { config_hash: HASH, incarnation: life(1), born: life(0) },
+            PeerMessage::Founding { number: 0, answers: incarnation_of(1), asks: false },
+            PeerMessage::Hello { config_hash: HASH, born: incarnation_of(0) },
+            PeerMessage::Welcome {
+                config_hash: HASH,
+                incarnation: incarnation_of(1),
+                born: incarnation_of(0),
+            },
         ] {
-            replica.on_peer_message(0, id(0), life(0), message);
+            replica.on_peer_message(0, id(0), incarnation_of(0), message);
         }
         replica.on_logged(0, View(0), op(1), op(1), op(1), &payload(&[(1, 1, b"add")]));
         assert_eq!(replica.has_job(), plants != Plants::NONE);

@@ -1,9 +1,9 @@
-//! Commands and results in parts.
+//! Tests of fragmented commands and results.
 
 use super::*;
-use crate::machine::ANSWER_BYTES_MAX;
+use crate::machine::RESPONSE_BYTES_MAX;
 use crate::wire::message::ClientReply;
-use crate::wire::message::{Have, Part, window};
+use crate::wire::message::{Fragment, FragmentAck, window};
 
 const LENGTH: usize = 9000;
 
@@ -19,14 +19,14 @@ fn send(replica: &mut Replica, client: u64, request: u64, command: &[u8], from: 
     drain(replica)
 }
 
-/// What the leader has, by its only answer.
+/// Returns the offset in the leader's only reply, which must be a `Have`.
 fn have(actions: &[Action]) -> usize {
     let [Action::Reply { bytes, .. }] = actions else { panic!("{actions:?}") };
     let Ok(Packet::Have(have)) = Packet::parse(bytes) else { panic!("{bytes:?}") };
     have.have as usize
 }
 
-/// A client sends all of its command; what came of the last window.
+/// Sends a whole command, and returns the actions that the last window causes.
 pub(super) fn upload(replica: &mut Replica, client: u64, request: u64, command: &[u8]) -> Vec<Action> {
     let mut from = 0;
     loop {
@@ -45,29 +45,29 @@ fn ops(command: &[u8]) -> u64 {
 }
 
 #[test]
-fn a_command_in_parts_is_consecutive_ops_and_one_reply() {
+fn fragmented_command_takes_consecutive_ops_and_one_reply() {
     let mut replica = leading(3);
     let command = command();
     let actions = upload(&mut replica, 7, 1, &command);
     let last = ops(&command);
     assert!(last > 20);
-    // All of them leave at once, one op and one packet each.
+    // All fragments are prepared at once, one op and one packet each.
     assert_eq!(prepares(&actions), (1..=last).map(|op| (op, op)).collect::<Vec<_>>());
-    // A copy of it, or of its end, is not put together again.
+    // A retry is not reassembled again.
     assert_eq!(send(&mut replica, 7, 1, &command, 5000), []);
     replica.on_quorum(0, op(last - 1));
     assert_eq!(replies(&drain(&mut replica)), []);
-    assert_eq!(replica.status().keys, 0, "nothing of it happened");
+    assert_eq!(replica.status().keys, 0, "nothing is applied yet");
     replica.on_quorum(0, op(last));
     assert_eq!(replies(&drain(&mut replica)), [(7, ReplyStatus::Ok, vec![1])]);
-    // Its reply was lost: the table has it.
+    // After a lost reply, the client table answers the retry.
     assert_eq!(replies(&send(&mut replica, 7, 1, &command, 5000)), [(7, ReplyStatus::Ok, vec![1])]);
-    // It cannot be read back in one datagram: it is pulled.
-    ask(&mut replica, 0, 7, READ | 1, &get());
+    // The value does not fit a datagram, so the client pulls it.
+    submit(&mut replica, 0, 7, READ | 1, &get());
     drain(&mut replica);
     replica.on_quorum(0, op(last + 1));
     let announced = replies(&drain(&mut replica));
-    let (mut result, pull) = (Vec::new(), |have| Have { client: 7, request: READ | 1, have });
+    let (mut result, pull) = (Vec::new(), |have| FragmentAck { client: 7, request: READ | 1, have });
     while result.len() < 1 + LENGTH {
         replica.on_have(0, address(7), pull(result.len() as u32));
         for action in drain(&mut replica) {
@@ -80,11 +80,11 @@ fn a_command_in_parts_is_consecutive_ops_and_one_reply() {
     }
     assert_eq!(announced, [(7, ReplyStatus::Large, ClientReply::describe_large(&result).to_vec())]);
     assert_eq!(result, [b"\x02", "v".repeat(LENGTH).as_bytes()].concat());
-    // It goes nowhere but to whoever read.
+    // Only the reader's address gets the result.
     replica.on_have(0, address(8), pull(0));
     assert_eq!(replies(&drain(&mut replica)), [(8, ReplyStatus::TryAgain, b"busy".to_vec())]);
-    // A result that is not there, or not any more.
-    replica.on_have(0, address(7), Have { request: READ | 2, ..pull(0) });
+    // Unknown and expired results.
+    replica.on_have(0, address(7), FragmentAck { request: READ | 2, ..pull(0) });
     assert_eq!(replies(&drain(&mut replica)), [(7, ReplyStatus::TryAgain, b"busy".to_vec())]);
     replica.on_tick(60_000 * MS);
     drain(&mut replica);
@@ -93,15 +93,15 @@ fn a_command_in_parts_is_consecutive_ops_and_one_reply() {
 }
 
 #[test]
-fn one_that_finds_no_room_is_tried_again_without_sending_all_of_it() {
+fn postponed_command_is_retried_without_full_upload() {
     let command = command();
     let room = 2 * ops(&command) + 1;
     let mut replica = leading_with(ReplicaConfig { window_ops: room, ..config(0, 3) });
     assert!(replies(&upload(&mut replica, 1, 1, &command)).is_empty());
     assert!(replies(&upload(&mut replica, 2, 1, &command)).is_empty());
-    let turned_down = (3..100).find_map(|client| replies(&upload(&mut replica, client, 1, &command)).pop());
-    assert_eq!(turned_down, Some((35, ReplyStatus::TryAgain, b"busy".to_vec())), "the backlog is full");
-    ask(&mut replica, 0, 100, 1, &set("small"));
+    let rejected = (3..100).find_map(|client| replies(&upload(&mut replica, client, 1, &command)).pop());
+    assert_eq!(rejected, Some((35, ReplyStatus::TryAgain, b"busy".to_vec())), "the backlog is full");
+    submit(&mut replica, 0, 100, 1, &set("small"));
     assert_eq!(replies(&drain(&mut replica)), [], "there is room for one more op");
     replica.on_quorum(0, op(ops(&command)));
     drain(&mut replica);
@@ -111,9 +111,9 @@ fn one_that_finds_no_room_is_tried_again_without_sending_all_of_it() {
 }
 
 #[test]
-fn parts_that_cannot_be_are_turned_away() {
+fn invalid_fragments_are_rejected() {
     let mut replica = leading(3);
-    let part = |total_bytes, offset, bytes: &'static [u8], asks| Part {
+    let part = |total_bytes, offset, bytes: &'static [u8], asks| Fragment {
         client: 1,
         request: 1,
         attempt: 1,
@@ -122,32 +122,38 @@ fn parts_that_cannot_be_are_turned_away() {
         asks,
         bytes,
     };
-    let mut answers = |part| {
+    let mut send_fragment = |part| {
         replica.on_part(0, address(1), part);
         drain(&mut replica)
     };
-    assert_eq!(answers(part(u32::MAX, 0, b"x", false)), []);
-    assert_eq!(replies(&answers(part(u32::MAX, 0, b"x", true))), [(1, ReplyStatus::BadRequest, vec![])]);
-    assert_eq!(answers(part(10, 0, b"x", false)), []);
-    assert_eq!(have(&answers(part(10, 5, b"x", true))), 1);
-    // Nonsense is refused when it is whole.
-    assert_eq!(replies(&answers(part(10, 1, b"nonsense!", true))), [(1, ReplyStatus::BadRequest, vec![])]);
-    // An unknown session is told before it has sent everything.
+    assert_eq!(send_fragment(part(u32::MAX, 0, b"x", false)), []);
     assert_eq!(
-        replies(&answers(Part { request: 2, ..part(10, 0, b"x", true) })),
+        replies(&send_fragment(part(u32::MAX, 0, b"x", true))),
+        [(1, ReplyStatus::BadRequest, vec![])]
+    );
+    assert_eq!(send_fragment(part(10, 0, b"x", false)), []);
+    assert_eq!(have(&send_fragment(part(10, 5, b"x", true))), 1);
+    // An invalid command is rejected once it is complete.
+    assert_eq!(
+        replies(&send_fragment(part(10, 1, b"nonsense!", true))),
+        [(1, ReplyStatus::BadRequest, vec![])]
+    );
+    // An unknown session is rejected before the upload completes.
+    assert_eq!(
+        replies(&send_fragment(Fragment { request: 2, ..part(10, 0, b"x", true) })),
         [(1, ReplyStatus::SessionUnknown, vec![])]
     );
     let mut follower = following(3);
     for (asks, expected) in [(false, 0), (true, 1)] {
         follower.on_part(0, address(1), part(10, 0, b"x", asks));
-        let said = replies(&drain(&mut follower));
-        assert_eq!(said, vec![(1, ReplyStatus::NotLeader, vec![]); expected]);
+        let responses = replies(&drain(&mut follower));
+        assert_eq!(responses, vec![(1, ReplyStatus::NotLeader, vec![]); expected]);
     }
 }
 
-/// The network delivers a part of what is long done, while the session's next command is on its way.
+/// A fragment of a completed command arrives during the upload of the session's next one.
 #[test]
-fn a_late_copy_does_not_disturb_what_came_after_it() {
+fn late_fragment_does_not_disturb_next_command() {
     let mut replica = leading(3);
     let command = set(&"v".repeat(3 * LENGTH));
     assert!(!prepares(&upload(&mut replica, 7, 1, &command)).is_empty());
@@ -158,9 +164,9 @@ fn a_late_copy_does_not_disturb_what_came_after_it() {
     }
     let known = have(&send(&mut replica, 7, 2, &command, 0));
     for from in [0, 5000] {
-        // It is answered, since its result is known, and nothing else happens.
+        // The duplicate gets the cached reply and has no other effect.
         send(&mut replica, 7, 1, &command, from);
-        let mut parts: Vec<Part<'_>> = window(7, 1, 1, &command, from, 400).collect();
+        let mut parts: Vec<Fragment<'_>> = window(7, 1, 1, &command, from, 400).collect();
         parts.truncate(3);
         parts.into_iter().for_each(|part| replica.on_part(0, address(7), part));
         drain(&mut replica);
@@ -168,9 +174,9 @@ fn a_late_copy_does_not_disturb_what_came_after_it() {
     assert!(have(&send(&mut replica, 7, 2, &command, known)) > known);
 }
 
-/// However long the old value is: a write that was applied says what it returned.
+/// A write that is applied returns its result, however long the old value is.
 #[test]
-fn the_result_of_what_was_applied_is_told() {
+fn applied_write_returns_its_result() {
     for length in (900..1500).step_by(37) {
         let payload_bytes_max = crate::node::config::PAYLOAD_BYTES_MIN as usize;
         let mut replica = leading_with(ReplicaConfig { payload_bytes_max, ..config(0, 3) });
@@ -179,17 +185,17 @@ fn the_result_of_what_was_applied_is_told() {
         let (mut swap, mut measure) = (Vec::new(), Vec::new());
         Command::Swap { key: b"k", value: b"new" }.encode(&mut swap).unwrap();
         Command::Length { key: b"k" }.encode(&mut measure).unwrap();
-        ask(&mut replica, 0, 2, 1, &swap);
-        ask(&mut replica, 0, 3, READ | 1, &measure);
+        submit(&mut replica, 0, 2, 1, &swap);
+        submit(&mut replica, 0, 3, READ | 1, &measure);
         drain(&mut replica);
         let last = replica.status().last_op;
         replica.on_quorum(0, last);
-        let said = replies(&drain(&mut replica));
-        let [.., (2, ReplyStatus::Ok, told), (3, ReplyStatus::Ok, found)] = &said[..] else {
-            panic!("{said:?}")
+        let responses = replies(&drain(&mut replica));
+        let [.., (2, ReplyStatus::Ok, swapped), (3, ReplyStatus::Ok, found)] = &responses[..] else {
+            panic!("{responses:?}")
         };
         let applied = found[..] == [4, 3];
-        assert_eq!(told[..] == [b"\x02", value.as_bytes()].concat(), applied, "{length}: {told:?}");
-        assert_eq!(applied, length < ANSWER_BYTES_MAX);
+        assert_eq!(swapped[..] == [b"\x02", value.as_bytes()].concat(), applied, "{length}: {swapped:?}");
+        assert_eq!(applied, length < RESPONSE_BYTES_MAX);
     }
 }

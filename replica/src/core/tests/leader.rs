@@ -1,14 +1,14 @@
-//! Requests become ops, ops become Prepares, quorums become replies.
+//! Tests of the leader: deduplication, batching, commits and replies.
 
 use super::*;
 use crate::core::batcher::Batching;
 use crate::test_store::COMMAND_HEADER_BYTES;
 
 #[test]
-fn a_request_is_prepared_at_once_and_answered_on_its_quorum() {
+fn request_is_prepared_immediately_and_answered_on_quorum() {
     let mut replica = leading(3);
     let command = set("v");
-    ask(&mut replica, 0, 7, 1, &command);
+    submit(&mut replica, 0, 7, 1, &command);
     let expected =
         Action::Prepare { first: op(1), last: op(1), commit: op(0), payload: payload(&[(7, 1, &command)]) };
     assert_eq!(drain(&mut replica), [expected]);
@@ -19,9 +19,9 @@ fn a_request_is_prepared_at_once_and_answered_on_its_quorum() {
 }
 
 #[test]
-fn a_group_of_one_works() {
+fn single_member_group_commits() {
     let mut replica = leading(1);
-    ask(&mut replica, 0, 1, 1, &set("v"));
+    submit(&mut replica, 0, 1, 1, &set("v"));
     assert_eq!(prepares(&drain(&mut replica)), [(1, 1)]);
     replica.on_quorum(0, op(1));
     assert_eq!(replies(&drain(&mut replica)).len(), 1);
@@ -30,63 +30,63 @@ fn a_group_of_one_works() {
 }
 
 #[test]
-fn every_kind_of_repetition_has_its_answer() {
+fn deduplicates_in_flight_cached_and_stale_requests() {
     let mut replica = leading(3);
-    ask(&mut replica, 0, 1, 1, &set("a"));
+    submit(&mut replica, 0, 1, 1, &set("a"));
     assert_eq!(prepares(&drain(&mut replica)), [(1, 1)]);
 
     // In flight: nothing happens, but the reply goes to where the client is now.
-    let again = ClientRequest { client: 1, request: 1, attempt: 2, command: &set("a") };
-    replica.on_request(0, address(99), again);
+    let retry = ClientRequest { client: 1, request: 1, attempt: 2, command: &set("a") };
+    replica.on_request(0, address(99), retry);
     assert_eq!(drain(&mut replica), []);
     replica.on_quorum(0, op(1));
     assert_eq!(replies(&drain(&mut replica)), [(99, ReplyStatus::Ok, vec![1])]);
 
     // Committed: the cached reply, and no second op.
-    ask(&mut replica, 0, 1, 1, &set("a"));
+    submit(&mut replica, 0, 1, 1, &set("a"));
     assert_eq!(replies(&drain(&mut replica)), [(1, ReplyStatus::Ok, vec![1])]);
     assert_eq!(replica.status().last_op, op(1));
 
-    // Older than that: the client has moved on, or its ticket is an old one.
-    ask(&mut replica, 0, 1, 2, &set("b"));
+    // Stale: the session has since sent a later request.
+    submit(&mut replica, 0, 1, 2, &set("b"));
     drain(&mut replica);
-    ask(&mut replica, 0, 1, 1, &set("a"));
+    submit(&mut replica, 0, 1, 1, &set("a"));
     assert_eq!(replies(&drain(&mut replica)), [(1, ReplyStatus::Stale, vec![])]);
     replica.on_quorum(0, op(2));
     drain(&mut replica);
-    ask(&mut replica, 0, 1, 1, &set("a"));
+    submit(&mut replica, 0, 1, 1, &set("a"));
     assert_eq!(replies(&drain(&mut replica)), [(1, ReplyStatus::Stale, vec![])]);
     assert_eq!(replica.status().last_op, op(2));
 }
 
 #[test]
-fn what_the_table_forgot_is_not_executed_again() {
+fn evicted_session_is_rejected() {
     let mut replica = leading_with(ReplicaConfig { client_sessions_max: 1, ..config(0, 3) });
     for (at, client) in [(1, 10), (2, 11)] {
-        ask(&mut replica, 0, client, 1, &set("v"));
+        submit(&mut replica, 0, client, 1, &set("v"));
         drain(&mut replica);
         replica.on_quorum(0, op(at));
     }
     drain(&mut replica);
-    ask(&mut replica, 0, 10, 2, &set("v"));
+    submit(&mut replica, 0, 10, 2, &set("v"));
     assert_eq!(replies(&drain(&mut replica)), [(10, ReplyStatus::SessionUnknown, vec![])]);
 }
 
 #[test]
-fn nonsense_is_refused_before_it_gets_an_op() {
+fn invalid_request_gets_no_op() {
     let mut replica = leading(3);
     let too_long = set(&"x".repeat(config(0, 3).command_bytes_max()));
     for (request, command) in [(1, &b"nonsense"[..]), (1, &too_long), (0, &set("v"))] {
-        ask(&mut replica, 0, 1, request, command);
+        submit(&mut replica, 0, 1, request, command);
         assert_eq!(replies(&drain(&mut replica)), [(1, ReplyStatus::BadRequest, vec![])]);
     }
     // The longest that takes one op can be read back in one datagram.
     let room = config(0, 3).part_bytes_max() - COMMAND_HEADER_BYTES - "k".len();
     let longest = "x".repeat(room);
-    ask(&mut replica, 0, 1, 1, &set(&longest));
+    submit(&mut replica, 0, 1, 1, &set(&longest));
     replica.next_action();
     replica.on_quorum(0, op(1));
-    ask(&mut replica, 0, 1, READ | 1, &get());
+    submit(&mut replica, 0, 1, READ | 1, &get());
     drain(&mut replica);
     replica.on_quorum(0, op(2));
     let actions = drain(&mut replica);
@@ -95,7 +95,7 @@ fn nonsense_is_refused_before_it_gets_an_op() {
 }
 
 #[test]
-fn others_are_told_who_leads() {
+fn follower_redirects_to_leader() {
     let mut replica = following(3);
     replica.on_request(
         0,
@@ -108,39 +108,39 @@ fn others_are_told_who_leads() {
 }
 
 #[test]
-fn auto_batches_what_waits_while_the_pipeline_is_full() {
+fn auto_batches_while_pipeline_is_full() {
     let mut replica = leading_with(ReplicaConfig { pipeline_batches: 2, ..config(0, 3) });
     for client in 1..=2 {
-        ask(&mut replica, 0, client, 1, &set("v"));
+        submit(&mut replica, 0, client, 1, &set("v"));
         assert_eq!(prepares(&drain(&mut replica)), [(client, client)], "no delay while there is room");
     }
     for client in 3..=6 {
-        ask(&mut replica, 0, client, 1, &set("v"));
+        submit(&mut replica, 0, client, 1, &set("v"));
         assert_eq!(drain(&mut replica), []);
     }
     replica.on_quorum(0, op(1));
     assert_eq!(prepares(&drain(&mut replica)), [(3, 6)]);
-    // Many at once, and then the question what to do: one batch, as far as a payload holds them.
+    // A burst of requests shares batches, up to the payload limit.
     replica.on_quorum(0, op(6));
     for client in 10..30 {
-        ask(&mut replica, 0, client, 1, &set("v"));
+        submit(&mut replica, 0, client, 1, &set("v"));
     }
     assert_eq!(prepares(&drain(&mut replica)), [(7, 16), (17, 26)]);
 }
 
 #[test]
-fn one_request_a_prepare_pipelines_up_to_the_window() {
+fn unbatched_requests_pipeline_up_to_window() {
     let batching = Batching::One;
     let mut replica = leading_with(ReplicaConfig { batching, window_ops: 3, ..config(0, 3) });
     for client in 1..=5 {
-        ask(&mut replica, 0, client, 1, &set("v"));
+        submit(&mut replica, 0, client, 1, &set("v"));
     }
     let actions = drain(&mut replica);
     assert_eq!(prepares(&actions), [(1, 1), (2, 2), (3, 3)]);
-    let refused = |client, why: &[u8]| (client, ReplyStatus::TryAgain, why.to_vec());
+    let refused = |client, reason: &[u8]| (client, ReplyStatus::TryAgain, reason.to_vec());
     assert_eq!(replies(&actions), [], "two wait in the backlog");
     let late = hang_timeout_ns(replica.config());
-    ask(&mut replica, late, 6, 1, &set("v"));
+    submit(&mut replica, late, 6, 1, &set("v"));
     assert_eq!(
         replies(&drain(&mut replica)),
         [refused(6, &b"alone"[..])],
@@ -148,44 +148,44 @@ fn one_request_a_prepare_pipelines_up_to_the_window() {
     );
     replica.on_quorum(late, op(1));
     assert_eq!(prepares(&drain(&mut replica)), [(4, 4)]);
-    ask(&mut replica, late, 6, 1, &set("v"));
+    submit(&mut replica, late, 6, 1, &set("v"));
     assert_eq!(replies(&drain(&mut replica)), [refused(6, b"busy")], "the backlog moves too slowly");
     replica.on_quorum(late, op(3));
     drain(&mut replica);
-    ask(&mut replica, late, 6, 1, &set("v"));
-    assert_eq!(prepares(&drain(&mut replica)), [(6, 6)], "told to try again means that nothing was done");
+    submit(&mut replica, late, 6, 1, &set("v"));
+    assert_eq!(prepares(&drain(&mut replica)), [(6, 6)], "TryAgain left no trace");
 }
 
 #[test]
-fn writes_wait_for_seconds_in_order_while_the_backlog_moves() {
+fn backlog_serves_writes_in_order() {
     let mut replica =
         leading_with(ReplicaConfig { batching: Batching::One, window_ops: 100, ..config(0, 3) });
-    (1..=1000).for_each(|client| ask(&mut replica, 0, client, 1, &set("v")));
+    (1..=1000).for_each(|client| submit(&mut replica, 0, client, 1, &set("v")));
     for done in 0..3000 {
         let (now, client) = (2 * MS * done, done % 1000 + 1);
         assert_eq!(replies(&drain(&mut replica)), []);
         replica.on_quorum(now, op(done + 1));
         assert_eq!(replies(&drain(&mut replica))[0].0, client as u16);
-        ask(&mut replica, now, client, done / 1000 + 2, &set("v"));
+        submit(&mut replica, now, client, done / 1000 + 2, &set("v"));
     }
 }
 
 #[test]
-fn an_abandoned_request_commits_unanswered_and_its_successor_is_answered() {
+fn abandoned_request_commits_without_reply() {
     let mut replica = leading(3);
-    ask(&mut replica, 0, 1, 1, &set("a"));
+    submit(&mut replica, 0, 1, 1, &set("a"));
     drain(&mut replica);
-    ask(&mut replica, 0, 1, 2, &set("v"));
+    submit(&mut replica, 0, 1, 2, &set("v"));
     drain(&mut replica);
     replica.on_quorum(0, op(2));
     assert_eq!(replies(&drain(&mut replica)), [(1, ReplyStatus::Ok, vec![1])]);
 }
 
 #[test]
-fn a_quorum_within_a_batch_commits_that_much() {
+fn quorum_within_batch_commits_prefix() {
     let mut replica = leading_with(ReplicaConfig { pipeline_batches: 1, ..config(0, 3) });
     for client in 1..=3 {
-        ask(&mut replica, 0, client, 1, &set("v"));
+        submit(&mut replica, 0, client, 1, &set("v"));
     }
     assert_eq!(prepares(&drain(&mut replica)), [(1, 3)]);
     replica.on_quorum(0, op(2));
@@ -197,11 +197,11 @@ fn a_quorum_within_a_batch_commits_that_much() {
 }
 
 #[test]
-fn a_busy_leader_announces_its_last_commit_later_and_the_next_one_as_ever() {
+fn busy_leader_delays_commit_notice() {
     let mut replica = leading(3);
     let mut delay_after = |ops: std::ops::RangeInclusive<u64>, now: u64| {
         for number in ops {
-            ask(&mut replica, now, number, 1, &set("v"));
+            submit(&mut replica, now, number, 1, &set("v"));
             drain(&mut replica);
             [1, 2].into_iter().for_each(|peer| replica.on_acked(id(peer), op(number)));
             replica.on_quorum(now, op(number));
@@ -218,12 +218,12 @@ fn a_busy_leader_announces_its_last_commit_later_and_the_next_one_as_ever() {
 }
 
 #[test]
-fn commits_ride_on_prepares_and_are_announced_when_there_are_none() {
+fn commit_is_piggybacked_or_announced_when_idle() {
     let mut replica = leading(3);
-    ask(&mut replica, 0, 1, 1, &set("v"));
+    submit(&mut replica, 0, 1, 1, &set("v"));
     drain(&mut replica);
     replica.on_quorum(10, op(1));
-    ask(&mut replica, 20, 2, 1, &set("v"));
+    submit(&mut replica, 20, 2, 1, &set("v"));
     let actions = drain(&mut replica);
     assert!(matches!(actions[..], [Action::Reply { .. }, Action::Prepare { commit: OpNumber(1), .. }]));
 

@@ -1,48 +1,48 @@
-//! Single replicas, driven by hand: each test is a short story of inputs and the outputs they must cause.
+//! Tests that drive replicas directly, with scripted inputs and expected outputs. This module holds the shared helpers.
 
-mod absence;
 mod amplification;
 mod cancellation;
 mod capacity;
 mod clocks;
-mod compare;
+mod cluster_id;
 mod discovery;
+mod divergence;
 mod donor;
 mod eviction;
 mod flow;
 mod follower;
-mod formation;
-mod founding;
-mod handover;
+mod gated_writes;
+mod handshake;
+mod handshake_replay;
 mod hostile;
 mod identity;
 mod jobs;
 mod large;
 mod leader;
+mod leadership_transfer;
+mod learners;
+mod liveness;
+mod membership;
 mod network;
-mod observers;
-mod past;
-mod reach;
+mod path_mtu;
+mod pre_vote;
+mod quorum_reads;
 mod reads;
-mod recent;
 mod recovery;
 mod remote;
-mod repeated;
-mod replayed;
+mod replay;
 mod resend;
 mod resume;
-mod suspicion;
-mod tails;
+mod rollback;
 mod timers;
 mod versions;
 mod view_change;
-mod votes;
 mod writers;
 
 use super::*;
 use crate::core::log::LogEntry;
 use crate::core::status::{RoleName, Status};
-use crate::test_store::{Command, FLEETING, Store};
+use crate::test_store::{Command, EXPIRING_KEY, Store};
 use crate::wire::batch::{self, BatchEntry};
 use crate::wire::message::{ClientRequest, Packet, ReplyStatus};
 use crate::wire::peer::{PeerMessage, Refusal};
@@ -50,13 +50,12 @@ use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use std::net::SocketAddr;
 
-/// What is replicated does not matter here.
 type Replica = super::Replica<Store>;
 
 const MS: u64 = 1_000_000;
 const HASH: u64 = 0xc0ffee;
 
-/// Reads number themselves apart from writes.
+/// The bit that marks a request number as a read's.
 const READ: u64 = 1 << 63;
 
 fn id(id: u8) -> ReplicaId {
@@ -71,20 +70,19 @@ fn address(port: u16) -> SocketAddr {
     ([10, 1, 0, 1], port).into()
 }
 
-/// Incarnation of each member: all different, so that mixing them up shows.
-fn life(of: u8) -> u32 {
-    100 + u32::from(of)
+/// Each member has a different incarnation, so that a mix-up fails the test.
+fn incarnation_of(member: u8) -> u32 {
+    100 + u32::from(member)
 }
 
 fn config(me: u8, members: usize) -> ReplicaConfig {
-    let config = ReplicaConfig::new(id(me), members, life(me), HASH);
+    let config = ReplicaConfig::new(id(me), members, incarnation_of(me), HASH);
     ReplicaConfig { payload_bytes_max: 400, begins_with_all: false, vow_ns: 0, vow_ns_max: 0, ..config }
 }
 
-/// What it wants done, but for its notes of who lives, its word on the founding and on voters, and what it tells the operator: those are
-/// the business of [`past`], [`founding`], [`votes`] and [`absence`].
+/// Takes the pending actions, except for metadata writes, events, cluster IDs and peer info.
 fn drain(replica: &mut Replica) -> Vec<Action> {
-    let aside = |action: &Action| {
+    let is_ignored = |action: &Action| {
         matches!(
             action,
             Action::SavePast(_)
@@ -95,50 +93,60 @@ fn drain(replica: &mut Replica) -> Vec<Action> {
                 }
         )
     };
-    std::iter::from_fn(|| replica.next_action()).filter(|action| !aside(action)).collect()
+    std::iter::from_fn(|| replica.next_action()).filter(|action| !is_ignored(action)).collect()
 }
 
-/// What a member answers as long as nobody gave the founding a number.
-fn knows_no_founding(replica: &mut Replica, now: u64, from: u8, life: u32) {
+/// Delivers a peer's response that it has no cluster ID yet.
+fn report_no_cluster_id(replica: &mut Replica, now: u64, from: u8, incarnation: u32) {
     let answers = replica.config().incarnation;
-    replica.on_peer_message(now, id(from), life, PeerMessage::Founding { number: 0, answers, asks: false });
-}
-
-fn hello(replica: &mut Replica, now: u64, from: u8) {
-    replica.on_member_heard(now, id(from), life(from));
-    knows_no_founding(replica, now, from, life(from));
     replica.on_peer_message(
         now,
         id(from),
-        life(from),
-        PeerMessage::Hello { config_hash: HASH, born: life(from) },
+        incarnation,
+        PeerMessage::Founding { number: 0, answers, asks: false },
     );
 }
 
-/// A member, in whatever life, answers the Hello of this life.
+fn hello(replica: &mut Replica, now: u64, from: u8) {
+    replica.on_member_heard(now, id(from), incarnation_of(from));
+    report_no_cluster_id(replica, now, from, incarnation_of(from));
+    replica.on_peer_message(
+        now,
+        id(from),
+        incarnation_of(from),
+        PeerMessage::Hello { config_hash: HASH, born: incarnation_of(from) },
+    );
+}
+
+/// Delivers a Welcome from the given incarnation of a peer.
 fn welcomed_by(replica: &mut Replica, now: u64, by: u8, incarnation: u32) {
-    knows_no_founding(replica, now, by, incarnation);
-    let welcome =
-        PeerMessage::Welcome { config_hash: HASH, incarnation: replica.config().incarnation, born: life(by) };
+    report_no_cluster_id(replica, now, by, incarnation);
+    let welcome = PeerMessage::Welcome {
+        config_hash: HASH,
+        incarnation: replica.config().incarnation,
+        born: incarnation_of(by),
+    };
     replica.on_peer_message(now, id(by), incarnation, welcome);
 }
 
-/// A member is back in another life, and remembers the one in which it was met.
-fn returns(replica: &mut Replica, now: u64, by: u8, incarnation: u32) {
+/// Admits a restarted peer, which passes the rollback check.
+fn rejoin(replica: &mut Replica, now: u64, by: u8, incarnation: u32) {
     welcomed_by(replica, now, by, incarnation);
-    let question = drain(replica);
-    let Some(PeerMessage::Met { life, .. }) = sent(&question, by).first() else { panic!("{question:?}") };
-    replica.on_peer_message(now, id(by), incarnation, PeerMessage::Remembers { life: *life });
+    let request = drain(replica);
+    let Some(PeerMessage::Met { life: previous, .. }) = sent(&request, by).first() else {
+        panic!("{request:?}")
+    };
+    replica.on_peer_message(now, id(by), incarnation, PeerMessage::Remembers { life: *previous });
     welcomed_by(replica, now, by, incarnation);
 }
 
-/// A member says Hello and answers ours.
+/// Completes the handshake with a peer.
 fn introduce(replica: &mut Replica, now: u64, peer: u8) {
     hello(replica, now, peer);
-    welcomed_by(replica, now, peer, life(peer));
+    welcomed_by(replica, now, peer, incarnation_of(peer));
 }
 
-/// A leader that knows everybody.
+/// Returns a leader that has admitted all voters.
 fn leading_with(config: ReplicaConfig) -> Replica {
     let members = config.members as u8;
     let mut replica = Replica::new(0, config).unwrap();
@@ -167,7 +175,7 @@ pub(crate) fn following(members: usize) -> Replica {
     following_with(config(1, members))
 }
 
-/// A follower that knows the other followers too.
+/// Returns a follower that has admitted all members.
 fn follower(me: u8, members: usize) -> Replica {
     let mut replica = Replica::new(0, config(me, members)).unwrap();
     for peer in (0..members as u8).filter(|peer| *peer != me) {
@@ -189,8 +197,8 @@ fn get() -> Vec<u8> {
     bytes
 }
 
-/// A client (its address has its number as port) sends a request.
-fn ask(replica: &mut Replica, now: u64, client: u64, request: u64, command: &[u8]) {
+/// Delivers a client's request. The client ID doubles as its port.
+fn submit(replica: &mut Replica, now: u64, client: u64, request: u64, command: &[u8]) {
     let request = ClientRequest { client, request, attempt: 1, command };
     replica.on_request(now, address(client as u16), request);
 }
@@ -233,18 +241,18 @@ fn resends(actions: &[Action]) -> Vec<(u64, u32)> {
     actions.iter().filter_map(resend).collect()
 }
 
-fn left(view: u64) -> PeerMessage {
+fn start_view_change(view: u64) -> PeerMessage {
     PeerMessage::StartViewChange { view: View(view) }
 }
 
-/// What a replica does about a message that its sender had not sent before.
-fn from(replica: &mut Replica, now: u64, peer: u8, message: PeerMessage) -> Vec<Action> {
-    replica.on_member_heard(now, id(peer), life(peer));
-    replica.on_peer_message(now, id(peer), life(peer), message);
+/// Delivers a peer's message that is not a replay, and returns the resulting actions.
+fn deliver(replica: &mut Replica, now: u64, peer: u8, message: PeerMessage) -> Vec<Action> {
+    replica.on_member_heard(now, id(peer), incarnation_of(peer));
+    replica.on_peer_message(now, id(peer), incarnation_of(peer), message);
     drain(replica)
 }
 
-/// What goes to one member.
+/// Returns the messages for one member.
 fn sent(actions: &[Action], to: u8) -> Vec<&PeerMessage> {
     let mut messages = Vec::new();
     for action in actions {
@@ -257,19 +265,19 @@ fn sent(actions: &[Action], to: u8) -> Vec<&PeerMessage> {
     messages
 }
 
-fn position(actions: &[Action], which: impl Fn(&Action) -> bool) -> usize {
-    actions.iter().position(which).unwrap_or_else(|| panic!("not in {actions:#?}"))
+fn position(actions: &[Action], predicate: impl Fn(&Action) -> bool) -> usize {
+    actions.iter().position(predicate).unwrap_or_else(|| panic!("not in {actions:#?}"))
 }
 
 #[test]
-fn a_stopped_replica_does_nothing_any_more() {
+fn stopped_replica_ignores_input() {
     let mut replica = following(3);
     replica.on_logged(0, View(0), op(5), op(5), op(0), b"");
     assert!(matches!(drain(&mut replica)[..], [Action::Fatal(Fatal::OutOfOrder(_))]));
     assert_eq!(replica.status().role, RoleName::Stopped);
 
     hello(&mut replica, 0, 2);
-    ask(&mut replica, 0, 1, 1, &set("v"));
+    submit(&mut replica, 0, 1, 1, &set("v"));
     replica.on_commit(View(0), op(9));
     replica.on_gap(0, op(0), op(9));
     replica.on_tick(10_000 * MS);
@@ -278,31 +286,31 @@ fn a_stopped_replica_does_nothing_any_more() {
 }
 
 #[test]
-fn messages_of_strangers_are_ignored() {
+fn ignores_unknown_members_and_incarnations() {
     let mut replica = leading(3);
     let ignored = replica.status().counters.ignored;
-    for (from, incarnation) in [(3, 1), (200, 1), (0, life(0)), (1, 0)] {
+    for (from, incarnation) in [(3, 1), (200, 1), (0, incarnation_of(0)), (1, 0)] {
         let hello = PeerMessage::Hello { config_hash: HASH, born: 1 };
         replica.on_peer_message(0, id(from), incarnation, hello);
     }
     // Known, but not in this incarnation.
-    let question = PeerMessage::NeedPrepares { view: View(0), have: op(0), upto: op(1) };
-    replica.on_peer_message(0, id(1), life(1) + 1, question);
+    let request = PeerMessage::NeedPrepares { view: View(0), have: op(0), upto: op(1) };
+    replica.on_peer_message(0, id(1), incarnation_of(1) + 1, request);
     assert_eq!(drain(&mut replica), []);
     assert_eq!(replica.status().counters.ignored, ignored + 5);
 }
 
 #[test]
-fn a_status_fits_a_datagram() {
+fn status_fits_datagram() {
     let json = serde_json::to_vec(&leading(3).status()).unwrap();
     assert!(json.len() < 1100, "{} bytes", json.len());
     assert_eq!(serde_json::from_slice::<Status>(&json).unwrap().role, RoleName::Leader);
 }
 
 #[test]
-fn a_clock_that_goes_back_does_no_harm() {
+fn tolerates_clock_going_back() {
     let mut replica = leading(3);
-    ask(&mut replica, 100 * MS, 1, 1, &set("v"));
+    submit(&mut replica, 100 * MS, 1, 1, &set("v"));
     drain(&mut replica);
     replica.on_tick(0);
     assert_eq!(resends(&drain(&mut replica)), []);

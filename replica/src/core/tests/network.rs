@@ -1,4 +1,4 @@
-//! A group on a perfect network, with the least fast path that commits.
+//! A test group on a lossless network, with a minimal stand-in for the fast path.
 
 use super::*;
 
@@ -31,16 +31,20 @@ impl Network {
     /// Restarts a member with everything that it has stored.
     pub fn restart(&mut self, member: u8) {
         let old = &self.replicas[usize::from(member)];
-        let (mut past, incarnation) = (old.state.past().clone(), old.config().incarnation + 100);
-        past.begin_life(old.config().incarnation, incarnation);
-        let met = (0..self.replicas.len() as u8).map(life).collect();
-        let config = ReplicaConfig { past, met, incarnation, ..old.config().clone() };
+        let (mut meta, incarnation) = (old.state.meta().clone(), old.config().incarnation + 100);
+        meta.record_incarnation(old.config().incarnation, incarnation);
+        let met = (0..self.replicas.len() as u8).map(incarnation_of).collect();
+        let config = ReplicaConfig { past: meta, met, incarnation, ..old.config().clone() };
         let snapshot =
             (old.applied() > op(0)).then(|| (old.applied(), old.service().snapshot(old.applied()).encode()));
         let log = old.log().entries_from(op(1)).cloned().collect();
-        let memory =
-            Memory::Log { view: old.view(), last_normal_view: old.state.last_normal_view(), snapshot, log };
-        self.replicas[usize::from(member)] = Replica::start(self.now, config, memory).unwrap();
+        let stored = StoredState::Log {
+            view: old.view(),
+            last_normal_view: old.state.last_normal_view(),
+            snapshot,
+            log,
+        };
+        self.replicas[usize::from(member)] = Replica::start(self.now, config, stored).unwrap();
     }
 
     pub fn run(&mut self, ms: u64) {
@@ -91,7 +95,7 @@ impl Network {
             if follower.state.follows(from, view) {
                 follower.on_leader_heard(now);
                 while let Some(entry) =
-                    leader.log().get(follower.log().last_op().next()).filter(|_| follower.is_led())
+                    leader.log().get(follower.log().last_op().next()).filter(|_| follower.is_normal())
                 {
                     follower.on_logged(now, view, entry.first, entry.last, commit, &entry.payload);
                 }
@@ -101,7 +105,7 @@ impl Network {
             }
         }
         let leader = &mut self.replicas[from.index()];
-        if leader.electorate().is_quorum(acks) {
+        if leader.voters().is_quorum(acks) {
             leader.on_quorum(now, leader.log().last_op());
         }
     }

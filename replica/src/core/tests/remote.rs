@@ -1,13 +1,13 @@
-//! Client sessions and a leader, joined by a link in virtual time.
+//! Tests of client flow control against a leader, over a simulated link.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::*;
-use crate::Verb;
+use crate::RequestKind;
 use crate::client::session::{Group, Session, Step};
 use crate::config::ClusterConfig;
-use crate::wire::message::Part;
+use crate::wire::message::Fragment;
 use electrode::abi::HEADER_BYTES;
 
 const MB: usize = 1_000_000;
@@ -130,7 +130,7 @@ impl World {
         match Packet::parse(payload).unwrap() {
             Packet::Request(request) => replica.on_request(self.now, from, request),
             Packet::Part(part) if self.is_old => {
-                replica.on_part(self.now, from, Part { attempt: part.attempt & 0xff, ..part });
+                replica.on_part(self.now, from, Fragment { attempt: part.attempt & 0xff, ..part });
             }
             Packet::Part(part) => replica.on_part(self.now, from, part),
             Packet::Have(have) if self.is_old && have.have as usize > 2 * MB => panic!("{have:?}"),
@@ -153,7 +153,7 @@ impl World {
                 }
                 Ok(Packet::Part(part)) if self.is_old => {
                     let mut bytes = Vec::new();
-                    Part { attempt: 0, ..part }.encode(&mut bytes);
+                    Fragment { attempt: 0, ..part }.encode(&mut bytes);
                     self.transmit(None, &bytes);
                 }
                 _ => self.transmit(None, &bytes),
@@ -162,10 +162,10 @@ impl World {
     }
 
     /// Every session makes the request, and gets a result that ends with `expected`.
-    fn run(&mut self, verb: Verb, command: &[u8], expected: &[u8]) -> Cost {
+    fn run(&mut self, kind: RequestKind, command: &[u8], expected: &[u8]) -> Cost {
         let (start, now) = (self.now, self.instant());
         for index in 0..self.sessions.len() {
-            self.sessions[index].begin_as(&self.group, verb, command, now);
+            self.sessions[index].begin_as(&self.group, kind, command, now);
             self.step(index, &Step::Send);
         }
         loop {
@@ -205,12 +205,15 @@ impl World {
 
     fn write_and_read(&mut self, bytes: usize) -> [Cost; 2] {
         let value = &"abcdefghijklmnopqrstuvw".repeat(bytes / 23 + 1)[..bytes];
-        [self.run(Verb::Write, &set(value), &[]), self.run(Verb::Read, &get(), value.as_bytes())]
+        [
+            self.run(RequestKind::Write, &set(value), &[]),
+            self.run(RequestKind::Read, &get(), value.as_bytes()),
+        ]
     }
 }
 
 #[test]
-fn a_warm_megabyte_takes_a_few_round_trips_in_any_session() {
+fn warm_window_sends_megabyte_in_few_round_trips() {
     for rtt in [30 * MS, 200 * MS] {
         let mut world = World::new(Link { rtt, ..FAST }, 1);
         world.write_and_read(MB);
@@ -222,7 +225,7 @@ fn a_warm_megabyte_takes_a_few_round_trips_in_any_session() {
 }
 
 #[test]
-fn one_or_eight_sessions_fill_a_slow_link_without_flooding_it() {
+fn sessions_fill_slow_link_without_flooding() {
     for (sessions, queue_bytes) in [(1, 64_000), (1, 1_000_000), (8, 64_000), (8, 1_000_000)] {
         let (mut world, needed) = (World::new(Link { queue_bytes, ..SLOW }, sessions), sessions * MB as u64);
         for cost in (0..2).flat_map(|_| world.write_and_read(MB)) {
@@ -246,7 +249,7 @@ fn transfers_survive_loss_duplication_and_reordering() {
 }
 
 #[test]
-fn a_slow_commit_does_not_repeat_the_command() {
+fn slow_commit_does_not_resend_command() {
     for is_old in [false, true] {
         let mut world = World { commit_ns: 1500 * MS, is_old, ..World::new(FAST, 1) };
         let [write, _] = world.write_and_read(100_000);
@@ -255,16 +258,16 @@ fn a_slow_commit_does_not_repeat_the_command() {
 }
 
 #[test]
-fn a_command_passes_a_path_mtu_black_hole() {
+fn command_passes_path_mtu_black_hole() {
     for (bytes, is_old) in [1300, 3000, 100_000].into_iter().flat_map(|bytes| [(bytes, false), (bytes, true)])
     {
         let mut world = World { is_old, ..World::new(Link { datagram_bytes_max: 1280, ..FAST }, 1) };
-        world.run(Verb::Write, &set(&"v".repeat(bytes)), &[]);
+        world.run(RequestKind::Write, &set(&"v".repeat(bytes)), &[]);
     }
 }
 
 #[test]
-fn a_long_link_causes_no_duplicates_once_it_is_measured() {
+fn measured_rtt_avoids_duplicates() {
     for (rtt, bytes, datagrams) in [(200 * MS, 64, 2), (700 * MS, 64, 2), (200 * MS, 2000, 3)] {
         let mut world = World::new(Link { rtt, ..FAST }, 1);
         for round in 0..30 {
@@ -276,16 +279,16 @@ fn a_long_link_causes_no_duplicates_once_it_is_measured() {
 }
 
 #[test]
-fn a_slow_response_does_not_delay_the_next_failover() {
+fn slow_response_does_not_delay_failover() {
     let mut world = World { commit_ns: 900 * MS, ..World::new(Link { rtt: MS, ..FAST }, 1) };
-    world.run(Verb::Write, &set("v"), &[]);
+    world.run(RequestKind::Write, &set("v"), &[]);
     let now = world.instant();
-    world.sessions[0].begin_as(&world.group, Verb::Write, &set("v"), now);
+    world.sessions[0].begin_as(&world.group, RequestKind::Write, &set("v"), now);
     assert!(world.sessions[0].resend_at() <= now + world.group.retry());
 }
 
 #[test]
-fn many_sessions_that_inherit_a_warm_window_do_not_flood_the_link() {
+fn sessions_sharing_warm_window_do_not_flood() {
     for (sessions, bytes) in [(8, 200_001), (32, 32_768)] {
         let mut world = World::new(Link { queue_bytes: 250_000, ..SLOW }, 1);
         world.write_and_read(MB);

@@ -1,4 +1,4 @@
-//! Who gets what again, and when (L6).
+//! Tests of the leader's retransmissions (L6).
 
 use super::*;
 
@@ -8,7 +8,7 @@ fn with_prepared(members: usize, ops: u64, change: impl FnOnce(&mut ReplicaConfi
     change(&mut config);
     let mut replica = leading_with(config);
     for client in 1..=ops {
-        ask(&mut replica, 0, client, 1, &get());
+        submit(&mut replica, 0, client, 1, &get());
         assert_eq!(drain(&mut replica).len(), 1);
     }
     replica
@@ -20,10 +20,10 @@ fn tick(replica: &mut Replica, at: u64) -> Vec<(u64, u32)> {
 }
 
 #[test]
-fn a_resend_is_identical_to_the_first_send_and_goes_to_whoever_misses_it() {
+fn resend_is_identical_and_targets_lagging_members() {
     let mut replica = leading_with(ReplicaConfig { pipeline_batches: 1, ..config(0, 5) });
     for client in 1..=4 {
-        ask(&mut replica, 0, client, 1, &get());
+        submit(&mut replica, 0, client, 1, &get());
     }
     let [Action::Prepare { first, last, payload, .. }] = &drain(&mut replica)[..] else { panic!() };
     replica.on_acked(id(2), op(4));
@@ -39,7 +39,7 @@ fn a_resend_is_identical_to_the_first_send_and_goes_to_whoever_misses_it() {
 }
 
 #[test]
-fn each_batch_leaves_once_for_all_who_miss_it() {
+fn each_batch_is_resent_once_for_all_targets() {
     let mut replica = with_prepared(4, 6, |config| config.resend_batches = 4);
     replica.on_acked(id(1), op(4));
     replica.on_acked(id(2), op(1));
@@ -56,14 +56,14 @@ fn each_batch_leaves_once_for_all_who_miss_it() {
 }
 
 #[test]
-fn a_silent_member_is_probed_ever_more_rarely() {
+fn probes_back_off() {
     let mut replica = with_prepared(3, 10, |_| ());
     replica.on_acked(id(1), op(10));
     replica.on_quorum(0, op(10));
     assert_eq!(tick(&mut replica, 20 * MS).len(), 10, "first everything");
     let mut at = 20 * MS;
     for wait in [40, 80, 160, 320, 640, 1000, 1000] {
-        // The other one is there: with nobody it would not lead for long.
+        // Replica 1 keeps responding, or the leader would step down.
         introduce(&mut replica, at + (wait - 1) * MS, 1);
         assert_eq!(tick(&mut replica, at + (wait - 1) * MS), []);
         at += wait * MS;
@@ -73,14 +73,14 @@ fn a_silent_member_is_probed_ever_more_rarely() {
             "then a probe, after {wait} ms"
         );
     }
-    // It answers, and gets the rest as soon as it reports the gap.
+    // Replica 2 responds, and gets the rest as soon as it reports the gap.
     replica.on_acked(id(2), op(2));
     let gap = PeerMessage::Nack { view: View(0), have: op(2), after: op(2), upto: op(9) };
-    assert_eq!(resends(&from(&mut replica, at, 2, gap)).len(), 7);
+    assert_eq!(resends(&deliver(&mut replica, at, 2, gap)).len(), 7);
 }
 
 #[test]
-fn progress_is_no_reason_to_resend() {
+fn progress_suppresses_resends() {
     let mut replica = with_prepared(3, 10, |_| ());
     for round in 1..=9 {
         replica.on_acked(id(1), op(round));
@@ -93,16 +93,16 @@ fn progress_is_no_reason_to_resend() {
 }
 
 #[test]
-fn who_asks_is_answered_at_once_but_not_twice_in_a_moment() {
+fn repair_is_immediate_and_deduplicated() {
     let mut replica = with_prepared(3, 10, |_| ());
     let mut need = |now: u64, have: u64, upto: u64, view: u64| {
-        let question = PeerMessage::NeedPrepares { view: View(view), have: op(have), upto: op(upto) };
-        replica.on_peer_message(now, id(2), life(2), question);
+        let request = PeerMessage::NeedPrepares { view: View(view), have: op(have), upto: op(upto) };
+        replica.on_peer_message(now, id(2), incarnation_of(2), request);
         let sent = resends(&drain(&mut replica));
         sent.iter().map(|resend| resend.0).collect::<Vec<u64>>()
     };
     assert_eq!(need(1, 2, 4, 0), [3, 4], "what was asked for");
-    assert_eq!(need(2, 2, 6, 0), [5, 6], "what is on its way is not sent again");
+    assert_eq!(need(2, 2, 6, 0), [5, 6], "batches in flight are not resent");
     assert_eq!(need(3, 2, 6, 0), [0u64; 0]);
     assert_eq!(need(2 * MS, 2, 5, 0), [3, 4, 5], "it was lost again");
     assert_eq!(need(4 * MS, 10, u64::MAX, 0), [0u64; 0], "there is no more");
@@ -110,25 +110,25 @@ fn who_asks_is_answered_at_once_but_not_twice_in_a_moment() {
 }
 
 #[test]
-fn a_member_that_joins_late_gets_everything() {
+fn late_member_gets_whole_log() {
     let config = ReplicaConfig { begins_with_all: false, ..config(0, 3) };
     let mut replica = Replica::new(0, config).unwrap();
-    let welcome = PeerMessage::Welcome { config_hash: HASH, incarnation: life(0), born: life(1) };
-    replica.on_peer_message(0, id(1), life(1), welcome);
+    let welcome =
+        PeerMessage::Welcome { config_hash: HASH, incarnation: incarnation_of(0), born: incarnation_of(1) };
+    replica.on_peer_message(0, id(1), incarnation_of(1), welcome);
     replica.on_tick(200 * MS);
     drain(&mut replica);
-    ask(&mut replica, 200 * MS, 1, 1, &get());
+    submit(&mut replica, 200 * MS, 1, 1, &get());
     drain(&mut replica);
     replica.on_acked(id(1), op(1));
-    assert_eq!(tick(&mut replica, 300 * MS), [], "nobody resends to a member that was never there");
+    assert_eq!(tick(&mut replica, 300 * MS), [], "no resends before the handshake");
     introduce(&mut replica, 300 * MS, 2);
     assert_eq!(tick(&mut replica, 320 * MS), [(1, 0b100)]);
 }
 
-/// A replica that was away under load catches up only if it does not wait long between two portions. What it gets at once is little:
-/// everybody else's requests come in between.
+/// Bursts must be small so that client requests fit in between, and frequent so that the follower catches up under load.
 #[test]
-fn who_misses_much_gets_a_little_at_a_time_and_all_of_it_soon() {
+fn catch_up_uses_small_frequent_bursts() {
     const OPS: u64 = 1000;
     let mut leader = with_prepared(3, OPS, |_| ());
     let mut replica = following(3);
@@ -136,7 +136,7 @@ fn who_misses_much_gets_a_little_at_a_time_and_all_of_it_soon() {
     let mut now = 0;
     while replica.status().last_op < op(OPS) && now < 20 * MS {
         let actions = match sent(&drain(&mut replica), 0).first() {
-            Some(&request) => from(&mut leader, now, 1, request.clone()),
+            Some(&request) => deliver(&mut leader, now, 1, request.clone()),
             None => {
                 now += 100_000;
                 leader.on_tick(now);
@@ -157,17 +157,17 @@ fn who_misses_much_gets_a_little_at_a_time_and_all_of_it_soon() {
 }
 
 #[test]
-fn who_is_far_behind_gets_two_ops_for_each_that_commits_meanwhile() {
+fn far_behind_follower_gets_two_ops_per_commit() {
     let mut leader = with_prepared(3, 1000, |config| config.repair_ops = 30);
-    let mut portion = |now, commit, acked| {
+    let mut burst = |now, commit, acked| {
         leader.on_quorum(now, op(commit));
         leader.on_acked(id(2), op(acked));
         tick(&mut leader, now).len()
     };
-    assert_eq!(portion(MS, 800, 200), 32);
-    // After a pause 48 ops commit at once: 96 are owed, and each portion is a sixteenth of what still is.
-    assert_eq!(portion(2 * MS, 848, 232), 6);
-    assert_eq!([1, 2, 4].map(|n| portion(2 * MS + n * 100_000, 848, 232)), [0, 5, 5]);
-    assert_eq!(portion(5 * MS, 848, 248), 32, "nothing commits any more");
-    assert_eq!(portion(6 * MS, 906, 800), 32, "a near one may be needed any moment");
+    assert_eq!(burst(MS, 800, 200), 32);
+    // After a pause 48 ops commit at once. That earns 96 ops, and each burst sends a sixteenth of the remainder.
+    assert_eq!(burst(2 * MS, 848, 232), 6);
+    assert_eq!([1, 2, 4].map(|n| burst(2 * MS + n * 100_000, 848, 232)), [0, 5, 5]);
+    assert_eq!(burst(5 * MS, 848, 248), 32, "nothing commits any more");
+    assert_eq!(burst(6 * MS, 906, 800), 32, "a nearly current follower is not paced");
 }

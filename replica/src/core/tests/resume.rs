@@ -22,11 +22,11 @@ impl Group {
     fn new(logs: &[(LogState, u64)], seed: u64) -> Self {
         let members = logs.len();
         let start = |(me, &(state, ops)): (u8, &(LogState, u64))| {
-            let mut past = Past::default();
-            past.degrade_log(state);
-            past.starts.begin(Entropy { unix_ms: 0, random: u64::from(life(me)) << 16 });
-            let met = (0..members as u8).map(life).collect();
-            let config = ReplicaConfig { past, met, durable: true, ..config(me, members) };
+            let mut meta = ReplicaMeta::default();
+            meta.degrade_log(state);
+            meta.starts.record_start(Entropy { unix_ms: 0, random: u64::from(incarnation_of(me)) << 16 });
+            let met = (0..members as u8).map(incarnation_of).collect();
+            let config = ReplicaConfig { past: meta, met, durable: true, ..config(me, members) };
             let entry = |at| LogEntry {
                 view: View(4),
                 first: op(at),
@@ -36,8 +36,12 @@ impl Group {
             // A damaged log may claim a view of which it holds nothing.
             let last_normal_view = View(4 + u64::from(state == Incomplete && me == 0));
             let log = (1..=ops).map(entry).collect();
-            Replica::start(0, config, Memory::Log { view: View(5), last_normal_view, snapshot: None, log })
-                .unwrap()
+            Replica::start(
+                0,
+                config,
+                StoredState::Log { view: View(5), last_normal_view, snapshot: None, log },
+            )
+            .unwrap()
         };
         let replicas = (0..).zip(logs).map(start).collect();
         Self {
@@ -70,7 +74,7 @@ impl Group {
         self.rng.shuffle(&mut network);
         for (from, to, message) in network {
             if !self.down.contains(to) && self.rng.u8(..10) > 0 {
-                self.replicas[to.index()].on_peer_message(self.now, from, life(from.0), message);
+                self.replicas[to.index()].on_peer_message(self.now, from, incarnation_of(from.0), message);
             }
         }
     }
@@ -98,7 +102,7 @@ impl Group {
 }
 
 #[test]
-fn the_group_resumes_from_the_best_log_in_whatever_order_members_accept() {
+fn resumes_from_best_log_in_any_order() {
     for seed in 0..electrode_testkit::by_tier(300, 5000) {
         let mut rng = Rng::with_seed(seed);
         let members = rng.usize(1..=7);
@@ -130,19 +134,19 @@ fn the_group_resumes_from_the_best_log_in_whatever_order_members_accept() {
 }
 
 #[test]
-fn the_group_waits_for_the_member_that_may_hold_the_tail() {
+fn waits_for_member_that_may_hold_tail() {
     for state in [Uncertain, Incomplete] {
         let mut group = Group::new(&[(Intact, 5), (state, 3), (Intact, 1)], 0);
         group.down = ReplicaSet::EMPTY.with(id(0));
         assert_eq!(group.run(10_000), None);
-        assert!(group.events.contains(&Action::Say(News::AwaitsLogs { members: group.down })));
+        assert!(group.events.contains(&Action::Say(ReplicaEvent::AwaitsLogs { members: group.down })));
         group.down = ReplicaSet::EMPTY;
         assert_eq!(group.run(60_000), Some(5));
     }
 }
 
 #[test]
-fn a_fenced_member_stops_with_its_log_unchanged() {
+fn fenced_member_stops_with_log_unchanged() {
     let mut group = Group::new(&[(Intact, 5), (Incomplete, 3), (Intact, 1)], 0);
     group.down = ReplicaSet::EMPTY.with(id(0));
     let mut coordinator = group.survey();
@@ -161,7 +165,7 @@ fn a_fenced_member_stops_with_its_log_unchanged() {
 }
 
 #[test]
-fn recovery_needs_a_quorum_and_the_host_of_a_member() {
+fn recovery_needs_quorum_and_authorization() {
     let mut group = Group::new(&[(Incomplete, 5); 3], 0);
     group.down = ReplicaSet::from_mask(0b110);
     assert!(
@@ -180,7 +184,7 @@ fn recovery_needs_a_quorum_and_the_host_of_a_member() {
 
 /// The copies of an older release's directories do not say what is committed.
 #[test]
-fn restarted_members_that_have_met_start_from_their_best_log() {
+fn restarted_members_start_from_best_log() {
     for seed in 0..30 {
         let mut logs = [(Intact, 2); 3];
         logs[seed % 3].1 = 5;

@@ -1,7 +1,7 @@
 //! Timers of the state machine (L17).
 
 use super::*;
-use crate::{App, At, Changes, Typed};
+use crate::{App, At, Invalidations, Typed};
 
 const START_MS: u64 = 1_700_000_000_000;
 
@@ -26,7 +26,7 @@ impl<const CLEARS: bool> App for Alarm<CLEARS> {
 /// Runs a lone leader for a second, and wakes it only at its deadlines.
 fn idle_leader<A: App>() -> crate::core::Replica<Typed<A>> {
     let (mut replica, mut now) = (crate::core::Replica::new(0, config(0, 1)).unwrap(), 0);
-    replica.watch_changes(true);
+    replica.track_invalidations(true);
     while now < 1000 * MS {
         replica.set_wall_clock(START_MS + now / MS);
         replica.on_tick(now);
@@ -42,16 +42,16 @@ fn idle_leader<A: App>() -> crate::core::Replica<Typed<A>> {
 }
 
 #[test]
-fn a_timer_fires_on_time_with_one_op_and_invalidates_the_read_cache() {
-    let (mut replica, mut changes) = (idle_leader::<Alarm<true>>(), Changes::default());
+fn timer_fires_with_one_op_and_invalidates_cache() {
+    let (mut replica, mut invalidations) = (idle_leader::<Alarm<true>>(), Invalidations::default());
     assert_eq!(replica.service().machine().0.0, [123]);
     assert_eq!(replica.applied(), op(1));
-    replica.take_changes(&mut changes);
-    assert!(changes.all);
+    replica.take_invalidations(&mut invalidations);
+    assert!(invalidations.all);
 }
 
 #[test]
-fn a_timer_that_is_never_cleared_fires_about_once_per_heartbeat() {
+fn uncleared_timer_fires_once_per_heartbeat() {
     let fired = idle_leader::<Alarm<false>>().service().machine().0.0.len();
     assert!((10..=20).contains(&fired), "{fired}");
 }

@@ -20,30 +20,30 @@ impl Network {
     }
 
     /// Repeats an operator's request while it is under way, for up to two seconds.
-    fn request(&mut self, request: impl Fn(&mut Replica, u64) -> VoteChange) -> VoteChange {
+    fn request(&mut self, request: impl Fn(&mut Replica, u64) -> ChangeProgress) -> ChangeProgress {
         let end = self.now + 2000 * MS;
         loop {
             let now = self.now;
             let status = request(self.leader(), now);
             self.run(100);
-            if now >= end || !matches!(status, VoteChange::UnderWay(_)) {
+            if now >= end || !matches!(status, ChangeProgress::UnderWay(_)) {
                 return status;
             }
         }
     }
 
-    fn upgrade(&mut self, dry_run: bool) -> VoteChange {
+    fn upgrade(&mut self, dry_run: bool) -> ChangeProgress {
         self.request(|leader, now| leader.upgrade_protocol(now, dry_run))
     }
 
-    fn remove(&mut self, member: u8) -> VoteChange {
+    fn remove(&mut self, member: u8) -> ChangeProgress {
         self.request(|leader, now| leader.remove_member(now, id(member), Some(address(member.into())), false))
     }
 
     /// Sends a write, and once more if it is redirected. Returns the last status.
     fn write(&mut self, command: &[u8]) -> ReplyStatus {
         let (now, start) = (self.now, self.history.len());
-        ask(self.leader(), now, now, 1, command);
+        submit(self.leader(), now, now, 1, command);
         self.run(200);
         let actions: Vec<_> = self.history[start..].iter().map(|(_, action)| action.clone()).collect();
         match replies(&actions)[0].1 {
@@ -64,11 +64,11 @@ fn plain_write() -> Vec<u8> {
 }
 
 fn gated_write() -> Vec<u8> {
-    encoded(Command::SetAnew { key: b"k", value: b"v" })
+    encoded(Command::GatedSet { key: b"k", value: b"v" })
 }
 
 #[test]
-fn a_new_group_takes_gated_writes_with_one_member_down_and_the_others_restarted() {
+fn new_group_accepts_gated_writes_with_member_down() {
     for (old, version, status) in [(&[][..], 3, ReplyStatus::Ok), (&[2], 1, ReplyStatus::BadRequest)] {
         let mut network = started(0, old);
         assert_eq!((network.versions(), network.leader().view()), (vec![version; 3], View(0)));
@@ -80,18 +80,18 @@ fn a_new_group_takes_gated_writes_with_one_member_down_and_the_others_restarted(
 }
 
 #[test]
-fn a_write_of_version_3_is_refused_until_the_upgrade_and_causes_none() {
-    let write = encoded(Command::SetAnew { key: b"version 3", value: b"v" });
+fn version_3_write_needs_explicit_upgrade() {
+    let write = encoded(Command::GatedSet { key: b"version 3", value: b"v" });
     let mut network = started(0, &[2]);
     network.old = ReplicaSet::EMPTY;
     network.restart(2);
     network.run(1000);
     assert_eq!((network.write(&write), network.versions()), (ReplyStatus::BadRequest, vec![1; 3]));
-    assert_eq!((network.upgrade(false), network.write(&write)), (VoteChange::Done, ReplyStatus::Ok));
+    assert_eq!((network.upgrade(false), network.write(&write)), (ChangeProgress::Done, ReplyStatus::Ok));
 }
 
 #[test]
-fn a_new_group_with_release_0_1_1_moves_to_version_2_after_its_first_op() {
+fn new_group_with_0_1_1_moves_to_version_2_after_first_op() {
     for old in [0, 2] {
         let mut network = started(0, &[old]);
         assert_eq!(network.write(&plain_write()), ReplyStatus::Ok);
@@ -105,7 +105,7 @@ fn a_new_group_with_release_0_1_1_moves_to_version_2_after_its_first_op() {
 }
 
 #[test]
-fn a_new_group_reaches_version_3_although_its_first_infos_were_lost() {
+fn new_group_reaches_version_3_despite_lost_infos() {
     let mut network = started(0, &[2]);
     assert_eq!((network.write(&plain_write()), network.versions()), (ReplyStatus::Ok, vec![2; 3]));
     network.old = ReplicaSet::EMPTY;
@@ -114,7 +114,7 @@ fn a_new_group_reaches_version_3_although_its_first_infos_were_lost() {
 }
 
 #[test]
-fn a_group_with_data_stays_at_version_1_when_its_last_member_appears() {
+fn group_with_data_stays_at_version_1() {
     let mut network = Network { old: members(&[2]), down: members(&[3]), ..Network::new(3, 1) };
     network.run(500);
     assert_eq!(network.write(&plain_write()), ReplyStatus::Ok);
@@ -124,32 +124,32 @@ fn a_group_with_data_stays_at_version_1_when_its_last_member_appears() {
 }
 
 #[test]
-fn an_existing_group_upgrades_only_on_request_and_when_all_voters_can() {
+fn upgrade_needs_request_and_support_of_all_voters() {
     let mut network = started(0, &[2]);
-    assert_eq!(network.upgrade(false), VoteChange::UnderWay(Waits::Release(id(2))));
+    assert_eq!(network.upgrade(false), ChangeProgress::UnderWay(WaitReason::Release(id(2))));
     network.old = ReplicaSet::EMPTY;
     network.restart(2);
     network.run(1000);
-    assert_eq!((network.upgrade(true), network.versions()), (VoteChange::Possible, vec![1; 3]));
+    assert_eq!((network.upgrade(true), network.versions()), (ChangeProgress::Possible, vec![1; 3]));
     assert_eq!((network.write(&gated_write()), network.versions()), (ReplyStatus::Ok, vec![2; 3]));
-    assert_eq!(network.remove(2), VoteChange::Refused(Obstacle::OldVersion(2)));
+    assert_eq!(network.remove(2), ChangeProgress::Refused(ChangeRejection::OldVersion(2)));
 
     network.down = members(&[1]);
-    assert_eq!((network.upgrade(false), network.versions()), (VoteChange::Done, vec![3, 2, 3]));
+    assert_eq!((network.upgrade(false), network.versions()), (ChangeProgress::Done, vec![3, 2, 3]));
     network.down = ReplicaSet::EMPTY;
     network.run(1000);
     assert_eq!(network.versions(), [3; 3], "a member that missed the upgrade learns it");
 }
 
 #[test]
-fn current_members_exchange_one_info_and_do_not_admit_an_older_release() {
+fn version_3_group_excludes_older_release() {
     let mut network = started(0, &[]);
     network.history.clear();
     network.old = members(&[2]);
     network.restart(2);
     network.run(5000);
-    assert_eq!(network.replicas[0].peers[id(2)].incarnation(), Some(life(2)));
-    let warning = (id(0), Action::Say(News::Outdated { member: id(2), version: 3 }));
+    assert_eq!(network.replicas[0].peers[id(2)].incarnation(), Some(incarnation_of(2)));
+    let warning = (id(0), Action::Say(ReplicaEvent::Outdated { member: id(2), version: 3 }));
     assert_eq!(network.history.iter().filter(|event| **event == warning).count(), 1);
     let is_older = |(_, action): &(_, Action)| {
         matches!(action, Action::Send { message: PeerMessage::Voters { .. }, .. })
@@ -158,13 +158,13 @@ fn current_members_exchange_one_info_and_do_not_admit_an_older_release() {
 }
 
 #[test]
-fn a_dead_learner_of_an_older_release_holds_nothing_back_once_removed() {
+fn removed_learner_does_not_block_compaction() {
     let mut network = started(1, &[3]);
     network.down = members(&[3]);
     network.write(&set("v"));
     network.run(1000);
     assert!(!network.leader().log().is_empty(), "the log is kept for the learner");
-    assert_eq!([network.upgrade(false), network.remove(3)], [VoteChange::Done, VoteChange::Done]);
+    assert_eq!([network.upgrade(false), network.remove(3)], [ChangeProgress::Done, ChangeProgress::Done]);
 
     for restarted in 0..3 {
         network.history.clear();
@@ -183,10 +183,10 @@ fn a_dead_learner_of_an_older_release_holds_nothing_back_once_removed() {
 }
 
 #[test]
-fn a_removed_leader_hands_over_stops_and_cannot_return() {
+fn removed_leader_transfers_stops_and_cannot_return() {
     let mut network = started(0, &[]);
-    assert_eq!(network.remove(0), VoteChange::Done);
-    assert_eq!(network.leader().electorate().voters(), members(&[1, 2]));
+    assert_eq!(network.remove(0), ChangeProgress::Done);
+    assert_eq!(network.leader().voters().voters(), members(&[1, 2]));
     for _ in 0..2 {
         network.run(1000);
         let last = network.history.iter().rfind(|(member, _)| *member == id(0));
@@ -196,32 +196,32 @@ fn a_removed_leader_hands_over_stops_and_cannot_return() {
         );
         network.restart(0);
     }
-    let refused = VoteChange::Refused(Obstacle::Removed(id(0)));
+    let refused = ChangeProgress::Refused(ChangeRejection::Removed(id(0)));
     assert_eq!(network.request(|leader, now| leader.change_vote(now, id(0), true, false)), refused);
     assert_eq!(
-        network.request(|leader, now| leader.change_place(now, id(0), None, address(9), false)),
+        network.request(|leader, now| leader.change_address(now, id(0), None, address(9), false)),
         refused
     );
-    assert_eq!([network.remove(0), network.remove(1)], [VoteChange::Done, VoteChange::Done]);
-    assert_eq!(network.remove(2), VoteChange::Refused(Obstacle::Last(id(2))));
+    assert_eq!([network.remove(0), network.remove(1)], [ChangeProgress::Done, ChangeProgress::Done]);
+    assert_eq!(network.remove(2), ChangeProgress::Refused(ChangeRejection::Last(id(2))));
 }
 
 #[test]
-fn a_promotion_waits_for_a_removal_in_flight() {
+fn promotion_waits_for_removal_in_flight() {
     let mut network = started(1, &[]);
     network.write(&gated_write());
     let (now, leader) = (network.now, network.leader());
     leader.remove_member(now, id(3), Some(address(3)), false);
-    assert_eq!(leader.change_vote(now, id(3), true, false), VoteChange::UnderWay(Waits::Commit));
+    assert_eq!(leader.change_vote(now, id(3), true, false), ChangeProgress::UnderWay(WaitReason::Commit));
     let status = network.request(|leader, now| leader.change_vote(now, id(3), true, false));
-    assert_eq!(status, VoteChange::Refused(Obstacle::Removed(id(3))));
+    assert_eq!(status, ChangeProgress::Refused(ChangeRejection::Removed(id(3))));
 }
 
 #[test]
-fn a_restart_replaces_what_the_previous_incarnation_reported() {
+fn restart_resets_peer_info() {
     let mut network = started(0, &[]);
     network.replicas[2].set_state_bytes_max(1 << 20);
-    network.replicas[2].set_reach(300);
+    network.replicas[2].set_path_payload_bytes(300);
     network.run(10);
     assert_eq!(
         (network.leader().state_bytes_max(), network.leader().peers.client_payload_bytes()),

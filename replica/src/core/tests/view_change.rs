@@ -1,4 +1,4 @@
-//! Leaving a view and entering the next.
+//! Tests of view changes.
 
 use super::*;
 use crate::wire::peer::{ViewStart, Vote};
@@ -7,11 +7,11 @@ pub(super) fn vote(last_normal_view: u64, last_op: u64, commit: u64) -> Vote {
     Vote { last_normal_view: View(last_normal_view), last_op: op(last_op), commit: op(commit) }
 }
 
-pub(super) fn votes(view: u64, vote: Vote) -> PeerMessage {
+pub(super) fn do_view_change(view: u64, vote: Vote) -> PeerMessage {
     PeerMessage::DoViewChange { view: View(view), vote }
 }
 
-fn begins(view: u64, origin: u64, length: u64, commit: u64) -> PeerMessage {
+fn start_view(view: u64, origin: u64, length: u64, commit: u64) -> PeerMessage {
     let (last_op, commit) = (op(length), op(commit));
     let start = ViewStart { origin: View(origin), length: op(length), last_op, commit };
     PeerMessage::StartView { view: View(view), start }
@@ -27,56 +27,56 @@ fn batch_of(view: u64, ordered_in: u64, at: u64, value: &str) -> PeerMessage {
     }
 }
 
-fn saves(action: &Action) -> bool {
+fn is_save(action: &Action) -> bool {
     matches!(action, Action::SaveState { .. })
 }
 
-fn logs(replica: &mut Replica, view: u64, at: u64, value: &str) {
+fn log_op(replica: &mut Replica, view: u64, at: u64, value: &str) {
     let bytes = payload(&[(at, 1, &set(value))]);
     replica.on_logged(0, View(view), op(at), op(at), op(0), &bytes);
 }
 
-/// U1 to U3: frozen, drained, persisted, and only then the vote, which holds what the drain brought.
+/// U1 to U3: the replica freezes, drains and persists before it votes, and the vote includes the drained ops.
 #[test]
-fn a_vote_comes_after_the_drain_and_after_the_view_is_on_disk() {
+fn vote_follows_drain_and_persist() {
     let mut replica = follower(2, 3);
-    logs(&mut replica, 0, 1, "a");
-    assert_eq!(from(&mut replica, 0, 1, left(1)), [Action::Freeze]);
-    logs(&mut replica, 0, 2, "b");
+    log_op(&mut replica, 0, 1, "a");
+    assert_eq!(deliver(&mut replica, 0, 1, start_view_change(1)), [Action::Freeze]);
+    log_op(&mut replica, 0, 2, "b");
     replica.on_frozen(0, 0);
     let actions = drain(&mut replica);
     let voted = |action: &Action| matches!(action, Action::Send { .. });
-    assert!(position(&actions, saves) < position(&actions, voted), "D3");
-    assert_eq!(sent(&actions, 0), [&left(1)]);
-    assert_eq!(sent(&actions, 1), [&left(1), &votes(1, vote(0, 2, 0))]);
+    assert!(position(&actions, is_save) < position(&actions, voted), "D3");
+    assert_eq!(sent(&actions, 0), [&start_view_change(1)]);
+    assert_eq!(sent(&actions, 1), [&start_view_change(1), &do_view_change(1, vote(0, 2, 0))]);
     // A late Prepare of the old view changes nothing any more.
-    logs(&mut replica, 0, 3, "c");
+    log_op(&mut replica, 0, 3, "c");
     assert_eq!(replica.status().last_op, op(2));
 }
 
 /// A new leader with its own vote cast; its log holds ops 1 and 2 of view 0, the first of them committed.
 pub(super) fn candidate() -> Replica {
     let mut replica = follower(1, 3);
-    logs(&mut replica, 0, 1, "a");
-    logs(&mut replica, 0, 2, "b");
+    log_op(&mut replica, 0, 1, "a");
+    log_op(&mut replica, 0, 2, "b");
     replica.on_commit(View(0), op(1));
     drain(&mut replica);
-    assert_eq!(from(&mut replica, 0, 2, left(1)), [Action::Freeze]);
+    assert_eq!(deliver(&mut replica, 0, 2, start_view_change(1)), [Action::Freeze]);
     replica.on_frozen(0, 0);
     drain(&mut replica);
     replica
 }
 
 #[test]
-fn a_quorum_of_votes_makes_a_leader_and_what_it_inherits_commits_in_its_view() {
+fn elected_leader_commits_inherited_ops_with_barrier() {
     let mut replica = candidate();
-    let actions = from(&mut replica, 0, 2, votes(1, vote(0, 1, 1)));
+    let actions = deliver(&mut replica, 0, 2, do_view_change(1, vote(0, 1, 1)));
     let opens = position(&actions, |action| matches!(action, Action::OpenGate { role: GateRole::Lead, .. }));
     assert!(
-        !actions[..opens].iter().any(saves),
+        !actions[..opens].iter().any(is_save),
         "D3: the view is on disk since the vote, and no log is kept"
     );
-    assert_eq!(sent(&actions, 0), [&begins(1, 0, 2, 1)]);
+    assert_eq!(sent(&actions, 0), [&start_view(1, 0, 2, 1)]);
     assert_eq!(prepares(&actions), [(3, 3)], "L10: a barrier, by whose quorum op 2 commits");
     assert_eq!(replica.status().commit, op(1));
     replica.on_quorum(0, op(3));
@@ -85,220 +85,223 @@ fn a_quorum_of_votes_makes_a_leader_and_what_it_inherits_commits_in_its_view() {
 }
 
 #[test]
-fn the_best_log_is_fetched_before_anything_is_replaced() {
+fn best_log_is_staged_before_install() {
     let mut replica = candidate();
-    let actions = from(&mut replica, 0, 2, votes(1, vote(0, 4, 1)));
-    let asks = PeerMessage::GetState { view: View(1), after: op(2), upto: op(4) };
-    assert_eq!(sent(&actions, 2), [&asks], "logs of one view are prefixes of each other");
-    from(&mut replica, 0, 2, batch_of(1, 0, 4, "d"));
+    let actions = deliver(&mut replica, 0, 2, do_view_change(1, vote(0, 4, 1)));
+    let request = PeerMessage::GetState { view: View(1), after: op(2), upto: op(4) };
+    assert_eq!(sent(&actions, 2), [&request], "logs of one view are prefixes of each other");
+    deliver(&mut replica, 0, 2, batch_of(1, 0, 4, "d"));
     assert_eq!(replica.status().last_op, op(2), "staged (U6)");
-    let actions = from(&mut replica, 0, 2, batch_of(1, 0, 3, "c"));
+    let actions = deliver(&mut replica, 0, 2, batch_of(1, 0, 3, "c"));
     assert_eq!(prepares(&actions), [(5, 5)]);
     assert_eq!(replica.status().role, RoleName::Leader);
 }
 
-/// The voter with the best log loses it before it is here: others, who have said so since, make the view begin with theirs.
+/// The voter with the best log fails during the fetch, so the view starts from the logs of other voters.
 #[test]
-fn a_vote_whose_log_does_not_come_is_asked_for_again() {
+fn stalled_fetch_restarts_vote_count() {
     let mut replica = follower(1, 5);
-    from(&mut replica, 0, 2, left(1));
+    deliver(&mut replica, 0, 2, start_view_change(1));
     replica.on_frozen(0, 0);
     drain(&mut replica);
-    from(&mut replica, 0, 3, votes(1, vote(0, 3, 0)));
-    let actions = from(&mut replica, 0, 2, votes(1, vote(0, 9, 0)));
+    deliver(&mut replica, 0, 3, do_view_change(1, vote(0, 3, 0)));
+    let actions = deliver(&mut replica, 0, 2, do_view_change(1, vote(0, 9, 0)));
     assert!(matches!(sent(&actions, 2)[..], [PeerMessage::GetState { .. }]));
     let later = 2 * replica.config().view_change_timeout_ns;
     replica.on_tick(later);
     drain(&mut replica);
-    from(&mut replica, later, 0, votes(1, vote(0, 1, 0)));
-    let actions = from(&mut replica, later, 3, votes(1, vote(0, 3, 0)));
-    let asks = PeerMessage::GetState { view: View(1), after: op(0), upto: op(3) };
-    assert_eq!(sent(&actions, 3), [&asks]);
+    deliver(&mut replica, later, 0, do_view_change(1, vote(0, 1, 0)));
+    let actions = deliver(&mut replica, later, 3, do_view_change(1, vote(0, 3, 0)));
+    let request = PeerMessage::GetState { view: View(1), after: op(0), upto: op(3) };
+    assert_eq!(sent(&actions, 3), [&request]);
 }
 
-/// B2: of another view's log only what is committed is surely the same.
+/// B2: the logs of different views are only known to agree on committed ops.
 #[test]
-fn an_uncommitted_tail_of_another_view_is_not_kept() {
+fn uncommitted_tail_of_other_view_is_replaced() {
     let mut replica = follower(1, 5);
     for (at, value) in [(1, "a"), (2, "mine")] {
-        logs(&mut replica, 0, at, value);
+        log_op(&mut replica, 0, at, value);
     }
     replica.on_commit(View(0), op(1));
-    // View 5 began without this replica, and view 6, which it leads, was called for.
-    from(&mut replica, 0, 2, left(6));
+    // View 5 started without this replica, which leads view 6.
+    deliver(&mut replica, 0, 2, start_view_change(6));
     replica.on_frozen(0, 0);
     drain(&mut replica);
-    from(&mut replica, 0, 3, votes(6, vote(0, 1, 1)));
-    let actions = from(&mut replica, 0, 2, votes(6, vote(5, 2, 1)));
-    let asks = PeerMessage::GetState { view: View(6), after: op(1), upto: op(2) };
-    assert_eq!(sent(&actions, 2), [&asks]);
-    from(&mut replica, 0, 2, batch_of(6, 5, 2, "theirs"));
+    deliver(&mut replica, 0, 3, do_view_change(6, vote(0, 1, 1)));
+    let actions = deliver(&mut replica, 0, 2, do_view_change(6, vote(5, 2, 1)));
+    let request = PeerMessage::GetState { view: View(6), after: op(1), upto: op(2) };
+    assert_eq!(sent(&actions, 2), [&request]);
+    deliver(&mut replica, 0, 2, batch_of(6, 5, 2, "theirs"));
     let entry = replica.log().get(op(2)).unwrap();
     assert_eq!((entry.view, &entry.payload), (View(5), &payload(&[(2, 1, &set("theirs"))])));
 }
 
-/// U6: until the view's log is here, this replica votes with the old one.
+/// U6: until the new log is complete, the replica votes with the old one.
 #[test]
-fn a_transfer_that_is_cut_off_leaves_the_old_log_for_the_vote() {
+fn interrupted_fetch_keeps_old_log_for_vote() {
     let mut replica = candidate();
-    from(&mut replica, 0, 2, votes(1, vote(0, 9, 1)));
-    from(&mut replica, 0, 2, batch_of(1, 0, 3, "c"));
-    let actions = from(&mut replica, 0, 2, left(2));
-    assert_eq!(sent(&actions, 2), [&left(2), &votes(2, vote(0, 2, 1))]);
+    deliver(&mut replica, 0, 2, do_view_change(1, vote(0, 9, 1)));
+    deliver(&mut replica, 0, 2, batch_of(1, 0, 3, "c"));
+    let actions = deliver(&mut replica, 0, 2, start_view_change(2));
+    assert_eq!(sent(&actions, 2), [&start_view_change(2), &do_view_change(2, vote(0, 2, 1))]);
 }
 
 #[test]
-fn a_follower_enters_when_the_leader_says_so_and_only_once() {
+fn follower_installs_start_view_once() {
     let mut replica = follower(2, 3);
-    logs(&mut replica, 0, 1, "a");
-    logs(&mut replica, 0, 2, "b");
-    from(&mut replica, 0, 1, left(1));
+    log_op(&mut replica, 0, 1, "a");
+    log_op(&mut replica, 0, 2, "b");
+    deliver(&mut replica, 0, 1, start_view_change(1));
     replica.on_frozen(0, 0);
     drain(&mut replica);
-    assert_eq!(from(&mut replica, 0, 0, begins(1, 0, 2, 2)), [], "view 1 is not replica 0's");
-    let actions = from(&mut replica, 0, 1, begins(1, 0, 2, 2));
+    assert_eq!(deliver(&mut replica, 0, 0, start_view(1, 0, 2, 2)), [], "view 1 is not replica 0's");
+    let actions = deliver(&mut replica, 0, 1, start_view(1, 0, 2, 2));
     let opens = position(&actions, |action| matches!(action, Action::OpenGate { last_op: OpNumber(2), .. }));
-    assert!(!actions[..opens].iter().any(saves));
+    assert!(!actions[..opens].iter().any(is_save));
     assert_eq!(replica.status().applied, op(2));
-    logs(&mut replica, 1, 3, "c");
-    assert_eq!(from(&mut replica, 0, 1, begins(1, 0, 2, 2)), [], "P4: a copy does not install again");
+    log_op(&mut replica, 1, 3, "c");
+    assert_eq!(deliver(&mut replica, 0, 1, start_view(1, 0, 2, 2)), [], "P4: a copy does not install again");
     assert_eq!(replica.status().last_op, op(3));
 }
 
-/// A replica that was away learns of the view from a packet of it, and asks its leader alone.
+/// A replica that missed a view learns of it from any of its packets, and queries only its leader.
 #[test]
-fn whoever_was_away_asks_how_the_view_began() {
+fn lagging_replica_requests_start_view() {
     let mut replica = follower(2, 3);
     replica.on_newer_view(0, View(4));
     assert_eq!(sent(&drain(&mut replica), 1), [&PeerMessage::AskStartView { view: View(4) }]);
     replica.on_newer_view(0, View(4));
     assert_eq!(drain(&mut replica), [], "not for every packet");
-    assert_eq!(from(&mut replica, 0, 1, begins(4, 3, 1, 1)), [Action::Freeze]);
+    assert_eq!(deliver(&mut replica, 0, 1, start_view(4, 3, 1, 1)), [Action::Freeze]);
     replica.on_frozen(0, 0);
-    let asks = PeerMessage::GetState { view: View(4), after: op(0), upto: op(1) };
-    assert_eq!(sent(&drain(&mut replica), 1), [&asks]);
-    from(&mut replica, 0, 1, batch_of(4, 2, 1, "x"));
+    let request = PeerMessage::GetState { view: View(4), after: op(0), upto: op(1) };
+    assert_eq!(sent(&drain(&mut replica), 1), [&request]);
+    deliver(&mut replica, 0, 1, batch_of(4, 2, 1, "x"));
     assert_eq!((replica.view(), replica.status().applied), (View(4), op(1)));
 }
 
 #[test]
-fn a_leader_that_hears_of_a_higher_view_closes_its_gate_first() {
+fn leader_freezes_on_higher_view() {
     let mut replica = leading(3);
-    ask(&mut replica, 0, 1, 1, &set("v"));
+    submit(&mut replica, 0, 1, 1, &set("v"));
     drain(&mut replica);
-    assert_eq!(from(&mut replica, 0, 2, left(1)), [Action::Freeze]);
-    // L8: votes of the old view count no more, and nothing is sent in it.
+    assert_eq!(deliver(&mut replica, 0, 2, start_view_change(1)), [Action::Freeze]);
+    // L8: acks of the old view no longer count, and nothing is sent in it.
     replica.on_quorum(0, op(1));
     replica.on_tick(1000 * MS);
     assert_eq!(drain(&mut replica), []);
     replica.on_frozen(1000 * MS, 0);
-    assert_eq!(sent(&drain(&mut replica), 1), [&left(1), &votes(1, vote(0, 1, 0))]);
+    assert_eq!(sent(&drain(&mut replica), 1), [&start_view_change(1), &do_view_change(1, vote(0, 1, 0))]);
 }
 
-/// The log may take longer to its leader than a view change may take.
+/// The fetch may take longer than the view change timeout.
 #[test]
-fn a_voter_waits_while_the_log_is_on_its_way_to_the_leader() {
+fn voter_waits_while_leader_fetches() {
     let fetching = |view| PeerMessage::Fetching { view: View(view) };
     let mut voter = follower(2, 3);
-    from(&mut voter, 0, 1, left(1));
+    deliver(&mut voter, 0, 1, start_view_change(1));
     voter.on_frozen(0, 0);
-    from(&mut voter, 0, 1, left(1));
+    deliver(&mut voter, 0, 1, start_view_change(1));
     for now in (0..3000).step_by(200) {
-        from(&mut voter, now * MS, 1, fetching(1));
-        // Neither another member nor another view.
-        from(&mut voter, now * MS, 0, fetching(1));
-        from(&mut voter, now * MS, 1, fetching(4));
+        deliver(&mut voter, now * MS, 1, fetching(1));
+        // Messages from another member or view are ignored.
+        deliver(&mut voter, now * MS, 0, fetching(1));
+        deliver(&mut voter, now * MS, 1, fetching(4));
         voter.on_tick(now * MS);
     }
     assert_eq!(voter.view(), View(1));
-    from(&mut voter, 3200 * MS, 0, left(1));
+    deliver(&mut voter, 3200 * MS, 0, start_view_change(1));
     voter.on_tick(3200 * MS);
     assert_eq!(voter.view(), View(2), "its leader is silent");
 
-    // The leader says so as long as it fetches, and gives up by itself.
+    // The leader sends Fetching while it makes progress, and times out by itself.
     let mut leader = follower(1, 3);
-    from(&mut leader, 0, 2, left(1));
+    deliver(&mut leader, 0, 2, start_view_change(1));
     leader.on_frozen(0, 0);
     drain(&mut leader);
-    let tells = |leader: &mut Replica, now: u64| {
+    let sends_fetching = |leader: &mut Replica, now: u64| {
         leader.on_tick(now * MS);
         sent(&drain(leader), 2).contains(&&fetching(1))
     };
-    assert!(!tells(&mut leader, 30), "no quorum yet");
-    from(&mut leader, 31 * MS, 2, votes(1, vote(0, 3, 0)));
-    assert!(tells(&mut leader, 60));
-    from(&mut leader, 250 * MS, 2, batch_of(1, 0, 1, "a"));
-    assert!(tells(&mut leader, 500), "it flows");
-    from(&mut leader, 600 * MS, 2, left(1));
-    tells(&mut leader, 600);
+    assert!(!sends_fetching(&mut leader, 30), "no quorum yet");
+    deliver(&mut leader, 31 * MS, 2, do_view_change(1, vote(0, 3, 0)));
+    assert!(sends_fetching(&mut leader, 60));
+    deliver(&mut leader, 250 * MS, 2, batch_of(1, 0, 1, "a"));
+    assert!(sends_fetching(&mut leader, 500), "the fetch makes progress");
+    deliver(&mut leader, 600 * MS, 2, start_view_change(1));
+    sends_fetching(&mut leader, 600);
     assert_eq!(leader.view(), View(2));
 }
 
-/// Alone, a replica would run ahead in views, and drag everybody along when it comes back.
+/// Otherwise a partitioned replica would run ahead in views, and disrupt the group when it returns.
 #[test]
-fn view_numbers_grow_only_in_company() {
+fn view_advances_only_with_quorum() {
     let mut replica = follower(2, 3);
-    from(&mut replica, 0, 1, left(1));
+    deliver(&mut replica, 0, 1, start_view_change(1));
     replica.on_frozen(0, 0);
     drain(&mut replica);
     let mut alone = follower(2, 5);
-    from(&mut alone, 0, 1, left(1));
+    deliver(&mut alone, 0, 1, start_view_change(1));
     alone.on_frozen(0, 0);
     for now in 1..100 {
         alone.on_tick(now * 100 * MS);
     }
     assert_eq!(alone.view(), View(1), "two of five");
-    assert!(drain(&mut alone).contains(&Action::Send { to: id(0), message: left(1) }), "but it insists");
+    assert!(
+        drain(&mut alone).contains(&Action::Send { to: id(0), message: start_view_change(1) }),
+        "it keeps announcing"
+    );
     for peer in [3, 4] {
-        from(&mut alone, 10_000 * MS, peer, left(1));
+        deliver(&mut alone, 10_000 * MS, peer, start_view_change(1));
     }
     alone.on_tick(10_250 * MS);
     assert_eq!(alone.view(), View(2));
 }
 
-/// B4: the client table knows what was committed, not what was accepted.
+/// B4: the client table records committed requests, not accepted ones.
 #[test]
-fn a_request_that_a_failed_leader_took_is_taken_again() {
+fn request_lost_in_view_change_is_accepted_again() {
     let mut replica = leading(3);
-    ask(&mut replica, 0, 7, 1, &set("v"));
+    submit(&mut replica, 0, 7, 1, &set("v"));
     drain(&mut replica);
-    from(&mut replica, 0, 2, left(3));
+    deliver(&mut replica, 0, 2, start_view_change(3));
     replica.on_frozen(0, 0);
     // View 3 is led by this replica again; the others never got the op.
-    from(&mut replica, 0, 1, votes(3, vote(2, 0, 0)));
+    deliver(&mut replica, 0, 1, do_view_change(3, vote(2, 0, 0)));
     assert_eq!(replica.status().last_op, op(1), "only the barrier");
-    ask(&mut replica, 0, 7, 1, &set("v"));
+    submit(&mut replica, 0, 7, 1, &set("v"));
     assert_eq!(prepares(&drain(&mut replica)), [(2, 2)]);
 }
 
-/// A leader that has begun its view and takes long to send it is not deposed for that.
+/// A leader that has started its view is not deposed because its log is slow to transfer.
 #[test]
-fn a_slow_transfer_is_asked_for_again_before_the_view_is_given_up() {
+fn slow_fetch_is_retried_before_next_view() {
     let mut replica = follower(2, 3);
-    from(&mut replica, 0, 1, left(1));
+    deliver(&mut replica, 0, 1, start_view_change(1));
     replica.on_frozen(0, 0);
-    from(&mut replica, 0, 1, left(1));
+    deliver(&mut replica, 0, 1, start_view_change(1));
     drain(&mut replica);
-    from(&mut replica, 0, 1, begins(1, 0, 9, 9));
+    deliver(&mut replica, 0, 1, start_view(1, 0, 9, 9));
     let timeout = replica.config().view_change_timeout_ns;
     replica.on_tick(timeout);
     assert_eq!(replica.view(), View(1));
-    from(&mut replica, timeout, 1, begins(1, 0, 9, 9));
+    deliver(&mut replica, timeout, 1, start_view(1, 0, 9, 9));
     replica.on_tick(2 * timeout);
     assert_eq!(replica.view(), View(1));
     drain(&mut replica);
-    from(&mut replica, 3 * timeout, 0, left(1));
+    deliver(&mut replica, 3 * timeout, 0, start_view_change(1));
     replica.on_tick(3 * timeout);
     assert_eq!(replica.view(), View(2), "no answer for a whole period");
 }
 
-/// Five replicas, of which one is dead and this one is cut from the leader of the view: the others are served, and do not wait for
-/// the view to begin any more.
+/// Of five replicas, one is down and this one cannot reach the new leader. The others have joined the view
+/// and stopped announcing it.
 #[test]
-fn a_view_is_not_given_up_on_what_was_said_long_ago() {
+fn stale_announcements_do_not_advance_view() {
     let mut replica = follower(1, 5);
     for peer in [2, 3] {
-        from(&mut replica, 0, peer, left(5));
+        deliver(&mut replica, 0, peer, start_view_change(5));
         replica.on_frozen(0, 0);
     }
     drain(&mut replica);
@@ -306,11 +309,11 @@ fn a_view_is_not_given_up_on_what_was_said_long_ago() {
         replica.on_tick(now * MS);
     }
     assert_eq!(replica.view(), View(5));
-    // They wait again.
+    // The others announce the view again.
     for now in (60_000..63_000).step_by(10) {
         if replica.view() == View(5) {
             for peer in [2, 3] {
-                from(&mut replica, now * MS, peer, left(5));
+                deliver(&mut replica, now * MS, peer, start_view_change(5));
             }
         }
         replica.on_tick(now * MS);
@@ -318,55 +321,59 @@ fn a_view_is_not_given_up_on_what_was_said_long_ago() {
     assert_eq!(replica.view(), View(6));
 }
 
-/// A member that held little, or that little reached, may be gone for good: it counts no longer than its leader's view.
+/// A member with a low state limit or path MTU may be gone for good, so its limits expire with the view.
 #[test]
-fn what_members_said_of_themselves_ends_with_the_view() {
+fn host_limits_expire_with_view() {
     let mut replica = leading(3);
     let wide = replica.batch_bytes_max();
-    from(&mut replica, 0, 2, PeerMessage::Host { unix_ms: 0, state_bytes: 5 });
-    from(&mut replica, 0, 2, PeerMessage::Reach { payload_bytes: 300 });
+    deliver(&mut replica, 0, 2, PeerMessage::Host { unix_ms: 0, state_bytes: 5 });
+    deliver(&mut replica, 0, 2, PeerMessage::Reach { payload_bytes: 300 });
     assert!(replica.state_bytes_max() == Some(5) && replica.batch_bytes_max() < wide);
-    from(&mut replica, 0, 1, left(3));
+    deliver(&mut replica, 0, 1, start_view_change(3));
     replica.on_frozen(0, 0);
     drain(&mut replica);
-    from(&mut replica, 0, 1, votes(3, vote(0, 0, 0)));
+    deliver(&mut replica, 0, 1, do_view_change(3, vote(0, 0, 0)));
     assert!(replica.is_leading());
     assert_eq!((replica.state_bytes_max(), replica.batch_bytes_max()), (None, wide));
 }
 
 const SECOND: u64 = 1000 * MS;
 
-/// With a log on disk, and on its way to view 1.
-fn leaving(me: u8, members: u8) -> Replica {
+/// Returns a replica in mode `disk`, in the view change to view 1.
+fn in_view_change(me: u8, members: u8) -> Replica {
     let mut replica = Replica::new(0, ReplicaConfig { durable: true, ..config(me, members.into()) }).unwrap();
     (0..members).filter(|peer| *peer != me).for_each(|peer| introduce(&mut replica, 0, peer));
-    from(&mut replica, 0, 0, left(1));
+    deliver(&mut replica, 0, 0, start_view_change(1));
     replica.on_frozen(0, 0);
     drain(&mut replica);
     replica
 }
 
-/// In which second a replica gives view 1 up, while these say that they wait for it.
-fn gives_up(mut replica: Replica, waiting: &[u8]) -> u64 {
+/// Returns the second in which the replica abandons view 1, while the `waiting` peers announce it.
+fn abandons_view_at(mut replica: Replica, waiting: &[u8]) -> u64 {
     let is_gone = |now: &u64| {
-        waiting.iter().for_each(|peer| drop(from(&mut replica, *now, *peer, left(1))));
+        waiting.iter().for_each(|peer| drop(deliver(&mut replica, *now, *peer, start_view_change(1))));
         replica.on_tick(*now);
         replica.view() > View(1) || drain(&mut replica).contains(&Action::Freeze)
     };
-    (100..1000).map(|step| step * 10 * MS).find(is_gone).expect("not for ever") / SECOND
+    (100..1000).map(|step| step * 10 * MS).find(is_gone).expect("the view times out") / SECOND
 }
 
-/// Who took a second to save that it left takes longer to save the view's log.
+/// A member that took a second to persist the view needs longer still to persist its log.
 #[test]
-fn slow_disks_get_the_time_to_begin_a_view() {
-    let mut leader = leaving(1, 3);
-    from(&mut leader, SECOND, 2, votes(1, vote(0, 0, 0)));
+fn slow_disks_extend_view_change_timeout() {
+    let mut leader = in_view_change(1, 3);
+    deliver(&mut leader, SECOND, 2, do_view_change(1, vote(0, 0, 0)));
     assert!(leader.is_leading());
-    assert_eq!(gives_up(leader, &[]), 4);
+    assert_eq!(abandons_view_at(leader, &[]), 4);
 
     for (waiting, second) in [([3, 4], 4), ([1, 3], 1)] {
-        let mut voter = leaving(2, 5);
-        from(&mut voter, SECOND, 1, left(1));
-        assert_eq!(gives_up(voter, &waiting), second, "a leader that speaks does not save");
+        let mut voter = in_view_change(2, 5);
+        deliver(&mut voter, SECOND, 1, start_view_change(1));
+        assert_eq!(
+            abandons_view_at(voter, &waiting),
+            second,
+            "a leader that keeps announcing is not syncing"
+        );
     }
 }

@@ -5,7 +5,7 @@ use std::task::{self, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use super::network::Network;
-use super::view_change::{candidate, vote, votes};
+use super::view_change::{candidate, do_view_change, vote};
 use super::*;
 use crate::client::calls::Calls;
 use crate::client::queue::Consumer;
@@ -63,7 +63,7 @@ fn run(seed: u64, scenario: Scenario) -> (Vec<Result<Vec<u8>, WriteError>>, Opti
             let command = if scenario.malformed == Some(number) { vec![0] } else { append(&value(number)) };
             pending.push(writer.send(command).wait().unwrap());
         }
-        consumer.take().0.for_each(|request| calls.begin(request, now));
+        consumer.take().0.for_each(|request| calls.submit(request, now));
         calls.on_time(now);
         let outgoing = calls.take_outgoing().unwrap_or_default();
         let requests = outgoing.iter().map(|(member, bytes)| (Some(member), bytes.to_vec()));
@@ -161,7 +161,7 @@ fn send(replica: &mut Replica, client: u64, attempt: u16, conditions: Conditions
 }
 
 #[test]
-fn a_write_is_reported_as_fenced_only_after_the_barrier() {
+fn fenced_is_reported_only_after_barrier() {
     let status = |replica: &mut Replica, client, view| {
         replies(&send(replica, client, 1, Conditions { view: Some(View(view)), after: None }))[0].1
     };
@@ -171,7 +171,7 @@ fn a_write_is_reported_as_fenced_only_after_the_barrier() {
         // It inherits the write of client 2.
         let mut replica = candidate();
         replica.ctx.config.plants = plants;
-        from(&mut replica, 0, 2, votes(1, vote(0, 1, 1)));
+        deliver(&mut replica, 0, 2, do_view_change(1, vote(0, 1, 1)));
         assert_eq!(status(&mut replica, 2, 0), early);
         replica.on_quorum(0, op(3));
         assert_eq!(status(&mut replica, 2, 0), ReplyStatus::Ok);

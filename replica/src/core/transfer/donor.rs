@@ -15,12 +15,12 @@ use super::fetch::BLOCK_BYTES;
 use crate::core::context::{Context, NEVER};
 use crate::core::executor::Executor;
 use crate::core::log::LogEntry;
-use crate::core::pace::{Meanwhile, PAUSE_NS, Pace};
+use crate::core::pacer::{LoadSample, PAUSE_NS, Pacer};
 use crate::core::peers::Peers;
 use crate::core::snapshot::{RETAINED_BYTES, SnapshotStream};
 use crate::core::state::State;
 use crate::machine::StateMachine;
-use crate::wire::message::{COPY_HEADER_BYTES, CopyPart, GetCopy};
+use crate::wire::message::{CHUNK_HEADER_BYTES, SnapshotChunk, SnapshotRequest};
 use crate::wire::peer::PeerMessage;
 
 /// An unused snapshot is dropped after this time, and a failed one is retried.
@@ -35,13 +35,13 @@ const RESTORE_PAUSE_NS: u64 = 30_000_000_000;
 const KEEPALIVE_NS: u64 = 50_000_000;
 /// How often the encoder is polled.
 const POLL_NS: u64 = 1_000_000;
-/// The smallest portion under load, which gives about 25 MB/s.
-const PORTION_CHUNKS: u64 = 4;
+/// The smallest burst under load, which gives about 25 MB/s.
+const BURST_CHUNKS: u64 = 4;
 /// A snapshot is sent this many times as fast as the log grows, because the retained log is limited to the snapshot's size.
 const AHEAD_OF_LOG: u64 = 3;
 /// Requests that may wait: twice what a reader has in flight.
 const PENDING_MAX: usize = (2 * RETAINED_BYTES / BLOCK_BYTES) as usize;
-/// Batches that are sampled to measure that growth.
+/// Batches that are sampled to measure the log's growth.
 const SAMPLE_BATCHES: usize = 256;
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -67,7 +67,7 @@ struct OutgoingSnapshot {
     /// Bytes that are requested and not sent yet, in ascending order and without overlap.
     pending: VecDeque<Range<u64>>,
     send_at: u64,
-    pace: Pace,
+    pacer: Pacer,
     requested_at: u64,
     sent_at: u64,
     /// The last requested offset.
@@ -81,7 +81,7 @@ impl OutgoingSnapshot {
         self.stream.as_ref().map(SnapshotStream::total_bytes)
     }
 
-    /// Adds the block at `offset` to the pending bytes. Older requests that are out of its reach are obsolete.
+    /// Adds the block at `offset` to the pending bytes, and drops requests that are too far from it to be served.
     fn request(&mut self, offset: u64) {
         self.pending.retain(|block| block.start.abs_diff(offset) <= RETAINED_BYTES);
         let at = self.pending.partition_point(|block| block.start <= offset);
@@ -125,7 +125,7 @@ pub struct Donor {
     /// No snapshot is encoded before this time, because the last one failed.
     retry_at: u64,
     /// That snapshot was for a member or a backup.
-    is_donation_failed: bool,
+    has_failed_reader: bool,
     yielded_restores: u32,
     /// The network device spreads the chunks over time, at `bytes_per_s`.
     device_paces: bool,
@@ -214,7 +214,7 @@ impl Donor {
         false
     }
 
-    /// Sends the batches that hold the ops after `after`, up to `upto` or the limit of one response.
+    /// Sends the batches that hold the ops after `start_commit`, up to `upto` or the limit of one response.
     pub fn send_log(ctx: &mut Context, state: &State, to: ReplicaId, after: OpNumber, upto: OpNumber) {
         let mut ops = 0;
         for LogEntry { view: ordered_in, first, last, payload } in
@@ -270,10 +270,10 @@ impl Donor {
         state: &State,
         executor: &mut Executor<impl StateMachine>,
         to: SocketAddr,
-        request: GetCopy,
+        request: SnapshotRequest,
     ) {
-        let GetCopy { nonce, op, oldest, offset, bytes: room } = request;
-        let room = room.min(ctx.config.payload_bytes_max).saturating_sub(COPY_HEADER_BYTES);
+        let SnapshotRequest { nonce, op, oldest, offset, bytes: room } = request;
+        let room = room.min(ctx.config.payload_bytes_max).saturating_sub(CHUNK_HEADER_BYTES);
         let is_usable = |out: &OutgoingSnapshot| {
             (out.op == op && out.can_send_from(offset)) || (out.op >= oldest && out.can_send_from(0))
         };
@@ -283,19 +283,24 @@ impl Donor {
             && let Some(stream) = &mut out.stream
         {
             let offset = if out.op == op { offset } else { 0 };
-            if let Some(bytes) = stream.portion(offset, room) {
+            if let Some(bytes) = stream.read_at(offset, room) {
                 out.sent_at = ctx.now;
-                let part =
-                    CopyPart { nonce, op: out.op, total_bytes: stream.total_bytes(), offset, bytes: &bytes };
-                return ctx.send_datagram(to, COPY_HEADER_BYTES + bytes.len(), |out| part.encode(out));
+                let part = SnapshotChunk {
+                    nonce,
+                    op: out.op,
+                    total_bytes: stream.total_bytes(),
+                    offset,
+                    bytes: &bytes,
+                };
+                return ctx.send_datagram(to, CHUNK_HEADER_BYTES + bytes.len(), |out| part.encode(out));
             }
             if !out.needs_keepalive(ctx.now) {
                 // The chunk will be ready when the client retries.
                 return;
             }
         }
-        let wait = CopyPart { nonce, op: state.applied(), total_bytes: 0, offset: 0, bytes: &[] };
-        ctx.send_datagram(to, COPY_HEADER_BYTES, |out| wait.encode(out));
+        let wait = SnapshotChunk { nonce, op: state.applied(), total_bytes: 0, offset: 0, bytes: &[] };
+        ctx.send_datagram(to, CHUNK_HEADER_BYTES, |out| wait.encode(out));
     }
 
     /// Returns the index of the reader's snapshot. Starts one if it has none that is usable, or returns `None` if it has to wait.
@@ -347,7 +352,7 @@ impl Donor {
             stream: None,
             pending: VecDeque::new(),
             send_at: 0,
-            pace: Pace::default(),
+            pacer: Pacer::default(),
             requested_at: now,
             sent_at: now,
             offset: 0,
@@ -362,23 +367,23 @@ impl Donor {
             let (Reader::Member(to), Some(stream)) = (out.reader, &mut out.stream) else { continue };
             let (chunk_bytes, mut budget, mut pause_ns) = (peers.chunk_bytes(to) as u64, u64::MAX, 0);
             self.bytes_per_s = None;
-            if let Some(Meanwhile { after, ns }) = out.pace.look(now, state.commit()) {
-                let sample = state.log().entries_from(after.next()).take(SAMPLE_BATCHES);
+            if let Some(LoadSample { start_commit, elapsed_ns: ns }) = out.pacer.sample(now, state.commit()) {
+                let sample = state.log().entries_from(start_commit.next()).take(SAMPLE_BATCHES);
                 let growth: u64 = sample.map(|entry| entry.payload.len() as u64).sum();
-                let (least, wanted) = (PORTION_CHUNKS * chunk_bytes, AHEAD_OF_LOG * growth);
+                let (min, wanted) = (BURST_CHUNKS * chunk_bytes, AHEAD_OF_LOG * growth);
                 if self.device_paces {
                     let rate = |bytes: u64, ns: u64| bytes * 1_000_000_000 / ns.max(1);
-                    let rate = rate(least, PAUSE_NS).max(rate(wanted, ns));
+                    let rate = rate(min, PAUSE_NS).max(rate(wanted, ns));
                     self.bytes_per_s = NonZeroU64::new(rate);
                     // The device's queue is short, so it gets one block at a time.
                     (budget, pause_ns) = (BLOCK_BYTES, BLOCK_BYTES * 1_000_000_000 / rate);
                 } else {
-                    (budget, pause_ns) = (least.max(wanted), PAUSE_NS);
+                    (budget, pause_ns) = (min.max(wanted), PAUSE_NS);
                 }
             }
             while let Some(block) = out.pending.front_mut().filter(|_| budget > 0) {
                 let (op, offset, total_bytes) = (out.op, block.start, stream.total_bytes());
-                let Some(bytes) = stream.portion(offset, chunk_bytes.min(block.end - offset) as usize) else {
+                let Some(bytes) = stream.read_at(offset, chunk_bytes.min(block.end - offset) as usize) else {
                     (out.advanced_at, pause_ns) = (now, POLL_NS);
                     break;
                 };
@@ -412,16 +417,16 @@ impl Donor {
 
     pub fn on_encoding_failed(&mut self, now: u64) {
         self.snapshots.retain(|out| out.stream.is_some());
-        (self.retry_at, self.is_donation_failed) = (now + IDLE_NS, false);
+        (self.retry_at, self.has_failed_reader) = (now + IDLE_NS, false);
     }
 
     /// Follows [`Self::on_encoding_failed`] if a reader waited for the snapshot.
     pub fn abandon(&mut self, stalled: Option<OpNumber>) {
         self.snapshots.retain(|out| Some(out.op) != stalled);
-        self.is_donation_failed = true;
+        self.has_failed_reader = true;
     }
 
     pub fn has_failed(&self, now: u64) -> bool {
-        self.is_donation_failed && now < self.retry_at
+        self.has_failed_reader && now < self.retry_at
     }
 }

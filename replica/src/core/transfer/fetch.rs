@@ -13,9 +13,9 @@ use electrode::types::{OpNumber, ReplicaId, View};
 use super::{IncomingSnapshot, Restorer};
 use crate::core::config::WINDOW_BYTES_MAX;
 use crate::core::context::{Context, NEVER};
+use crate::core::events::ReplicaEvent;
 use crate::core::executor::hang_timeout_ns;
 use crate::core::log::LogEntry;
-use crate::core::news::News;
 use crate::core::snapshot::RETAINED_BYTES;
 use crate::core::status::Transfer;
 use crate::machine::StateMachine;
@@ -164,7 +164,7 @@ impl Fetch {
             return false;
         }
         if self.fetched.snapshot.take().is_some() {
-            ctx.report(News::TransferRestarts);
+            ctx.report(ReplicaEvent::TransferRestarts);
             // The outdated state makes room for the next one.
             self.fetched.entries.clear();
             self.early.clear();
@@ -264,8 +264,8 @@ impl Download {
             self.keepalive_at = ctx.now;
             ctx.send(donor, PeerMessage::GetSnapshot { op: self.op, offset: self.total_bytes });
         }
-        let reach = self.requester.received() / BLOCK_BYTES * BLOCK_BYTES + RETAINED_BYTES - BLOCK_BYTES;
-        let end = self.total_bytes.clamp(BLOCK_BYTES, reach);
+        let window_end = self.requester.received() / BLOCK_BYTES * BLOCK_BYTES + RETAINED_BYTES - BLOCK_BYTES;
+        let end = self.total_bytes.clamp(BLOCK_BYTES, window_end);
         while self.waiting.is_none()
             && let Some(block) = self.requester.next_request(ctx.now, end, BLOCK_BYTES, BLOCK_BYTES as u32)
         {
@@ -283,7 +283,7 @@ impl Download {
         let Some(chunk) = chunk else { return self.poll(ctx) };
         if chunk.op > self.op && chunk.offset == 0 {
             if self.snapshot.is_some() {
-                ctx.report(News::TransferRestarts);
+                ctx.report(ReplicaEvent::TransferRestarts);
             }
             // The donor has a newer snapshot, and answers any request with its first block.
             *self = Self { op: chunk.op, report_at: self.report_at, ..Self::new(ctx) };
@@ -320,7 +320,7 @@ impl Download {
         let waited = self.waiting_since().map_or(0, |since| ctx.now - since);
         let was_stalled = std::mem::replace(&mut self.is_stalled, waited >= hang_timeout_ns(&ctx.config));
         if self.is_stalled && !was_stalled {
-            ctx.report(News::SlowRestore { ms: waited / 1_000_000 });
+            ctx.report(ReplicaEvent::SlowRestore { ms: waited / 1_000_000 });
         }
         if keeps_up && bytes >= self.total_bytes {
             return self.snapshot.take().map(ChunkResult::Complete);
@@ -329,9 +329,9 @@ impl Download {
             self.report_at = ctx.now + REPORT_NS;
             let of_bytes = self.total_bytes;
             ctx.report(if keeps_up {
-                News::Fetches { bytes, of_bytes }
+                ReplicaEvent::Fetches { bytes, of_bytes }
             } else {
-                News::Restoring { bytes, of_bytes }
+                ReplicaEvent::Restoring { bytes, of_bytes }
             });
         }
         Some(ChunkResult::Partial)

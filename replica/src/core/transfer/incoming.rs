@@ -19,12 +19,12 @@ use bytes::Bytes;
 use electrode::types::OpNumber;
 
 use crate::core::service::Service;
-use crate::core::snapshot::{PART_BYTES, Staged, Staging};
-use crate::machine::{Maker, STACK_BYTES, StateMachine, guarded, message_of};
+use crate::core::snapshot::{CHUNK_BYTES, Staged, Staging};
+use crate::machine::{Factory, STACK_BYTES, StateMachine, guarded, panic_message};
 
 /// Enough to keep receiving while the storage syncs.
 const QUEUED_BYTES: usize = 8 << 20;
-const PART: u64 = PART_BYTES as u64;
+const PART: u64 = CHUNK_BYTES as u64;
 
 /// A restored `Service`, whose type is erased so that the protocol's components need no type parameter.
 type Outcome = Result<(Box<dyn Any + Send>, Box<dyn Staged>), String>;
@@ -33,7 +33,7 @@ type Restore = Box<dyn FnOnce(&mut dyn Iterator<Item = Vec<u8>>) -> Outcome + Se
 /// Provides the state machine and the storage for each snapshot.
 #[derive(Debug)]
 pub struct Restorer<M> {
-    pub machines: Maker<M>,
+    pub factory: Factory<M>,
     pub staging: Staging,
     pub is_concurrent: bool,
     stragglers: Arc<Stragglers>,
@@ -54,10 +54,10 @@ impl Drop for Stragglers {
 }
 
 impl<M: StateMachine> Restorer<M> {
-    /// `current` is one of the `machines`.
-    pub fn new(machines: Maker<M>, current: &M) -> Self {
+    /// `current` is a state machine from the same factory.
+    pub fn new(factory: Factory<M>, current: &M) -> Self {
         Self {
-            machines,
+            factory,
             staging: Staging::default(),
             is_concurrent: current.restores_concurrently(),
             stragglers: Arc::default(),
@@ -65,9 +65,9 @@ impl<M: StateMachine> Restorer<M> {
     }
 
     pub fn start(&self, op: OpNumber, total_bytes: u64, client_sessions_max: usize) -> IncomingSnapshot {
-        let (machines, mut staged) = (self.machines.clone(), self.staging.begin());
+        let (factory, mut staged) = (self.factory.clone(), self.staging.begin());
         let restore = move |parts: &mut dyn Iterator<Item = Vec<u8>>| -> Outcome {
-            let mut machine = machines.make();
+            let mut machine = factory.make();
             let stages_checkpoint = machine.as_on_disk().is_some_and(|machine| machine.is_durable());
             let parts = parts.inspect(|part| {
                 if !stages_checkpoint {
@@ -87,7 +87,7 @@ impl<M: StateMachine> Restorer<M> {
         };
         let is_abandoned = Arc::new(AtomicBool::new(false));
         let worker = if self.is_concurrent {
-            let (queue, parts) = sync_channel(QUEUED_BYTES / PART_BYTES);
+            let (queue, parts) = sync_channel(QUEUED_BYTES / CHUNK_BYTES);
             let stop = Arc::clone(&is_abandoned);
             let run = move || {
                 let is_wanted = || !stop.load(Ordering::Relaxed);
@@ -228,7 +228,7 @@ impl IncomingSnapshot {
         drop(queue);
         Some(match thread.map(JoinHandle::join) {
             Ok(Ok(outcome)) => outcome,
-            Ok(Err(panic)) => Err(format!("the state machine panicked: {}", message_of(&*panic))),
+            Ok(Err(panic)) => Err(format!("the state machine panicked: {}", panic_message(&*panic))),
             Err(error) => Err(format!("cannot start a thread: {error}")),
         })
     }

@@ -1,4 +1,4 @@
-//! State transfer (VR section 5.2). The receiver pulls bounded portions, so a slow or absent one costs the donor little.
+//! State transfer (VR section 5.2). The receiver pulls bounded blocks, so a slow or absent one costs the donor little.
 
 mod donor;
 mod fetch;

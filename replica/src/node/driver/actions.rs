@@ -1,4 +1,4 @@
-//! What the replica wants done, carried out in order.
+//! Executes the replica's actions in order.
 
 use std::net::SocketAddr;
 
@@ -16,10 +16,10 @@ use crate::machine::StateMachine;
 use crate::wire::codec;
 
 impl<M: StateMachine> Driver<M> {
-    /// A round of this replica's log: one tag for all, for its acks are cumulative (F9).
+    /// Builds the round for a batch. All rounds share one tag, because acks are cumulative (F9).
     fn round(&self, first: OpNumber, last: OpNumber, commit: OpNumber) -> Round {
-        // M1.
-        let all_voters = self.replica.electorate_at(last);
+        // The voters as of this op count (M1).
+        let all_voters = self.replica.voters_at(last);
         let voters = all_voters.voters().intersection(self.replica.config().others());
         Round {
             first,
@@ -27,23 +27,23 @@ impl<M: StateMachine> Driver<M> {
             commit,
             tag: 0,
             targets: self.peers,
-            voters: if self.plants.has(Plant::P20) { self.peers } else { voters },
-            // A majority of all, of which the leader is one (L4).
-            threshold: if self.plants.has(Plant::A6) { 1 } else { all_voters.quorum() as u32 - 1 },
+            voters: if self.bugs.has(Plant::P20) { self.peers } else { voters },
+            // The threshold excludes the leader (L4).
+            threshold: if self.bugs.has(Plant::A6) { 1 } else { all_voters.quorum() as u32 - 1 },
             independent: false,
         }
     }
 
-    pub(super) fn act(&mut self) -> Result<(), DriverError> {
+    pub(super) fn execute_actions(&mut self) -> Result<(), DriverError> {
         loop {
-            // Requests first: those that come together share a batch.
-            if let Some(action) = self.saving.next.take()
+            // A pending metadata write blocks all later actions.
+            if let Some(action) = self.saving.pending.take()
                 && !self.save(action)?
             {
                 return Ok(());
             }
             self.send_calls()?;
-            if !self.plants.has(Plant::P23) {
+            if !self.bugs.has(Plant::P23) {
                 self.read_cache.update(&mut self.endpoint, &mut self.replica, self.timer.start_ns);
             }
             let Self { replica, endpoint, inbox: Inbox { observer, local, .. }, .. } = self;
@@ -70,14 +70,14 @@ impl<M: StateMachine> Driver<M> {
                     self.broadcast.push(last);
                 }
                 Action::Resend { first, last, commit, payload, targets } => {
-                    self.inbox.path_mtu.doubt(targets);
+                    self.inbox.path_mtu.suspect(targets);
                     let round = self.round(first, last, commit);
                     self.endpoint.resend(&round, targets, &payload)?;
                 }
                 Action::CommitNotice { commit } => self.endpoint.send_commit(commit, self.peers)?,
                 Action::AskTails { number, targets } => {
-                    let own = self.endpoint.ask_tails(number, targets)?;
-                    self.replica.on_tail(self.replica.config().me, self.replica.view(), number, own);
+                    let own_tail = self.endpoint.request_tails(number, targets)?;
+                    self.replica.on_tail(self.replica.config().me, self.replica.view(), number, own_tail);
                 }
                 Action::Send { to, message } => {
                     send_to(&mut self.endpoint, &mut self.inbox.events, to, &codec::encode(&message))?
@@ -86,27 +86,27 @@ impl<M: StateMachine> Driver<M> {
                     send_replies(&mut self.endpoint, &mut self.inbox.local, to, [&*bytes])?
                 }
                 Action::OpenGate { role, view, leader, last_op, .. } => {
-                    if self.endpoint.keeps_log() {
-                        // The kernel says from now on that all this is held.
+                    if self.endpoint.is_log_pinned() {
+                        // Once the gate is open, the kernel's acks cover the whole log, so it must be written first.
                         self.storage.poll()?;
                     }
-                    if self.plants.has(Plant::A4) {
+                    if self.bugs.has(Plant::A4) {
                         self.endpoint.gate().freeze(&mut |_| {})?;
                     }
                     match role {
                         GateRole::Lead => self.endpoint.gate().lead(view, last_op)?,
                         GateRole::Follow => self.endpoint.gate().follow(view, leader, last_op)?,
                     };
-                    // L12: from now on this replica acknowledges, and owes that to its leader.
+                    // L12: every ack from now on implies a lease grant.
                     self.replica.on_leader_heard(self.endpoint.now_ns());
                 }
-                Action::FollowPlaces => self.follow_places(),
+                Action::FollowPlaces => self.apply_logged_addresses(),
                 Action::Freeze => {
-                    self.inbox.path_mtu.doubt(self.peers);
+                    self.inbox.path_mtu.suspect(self.peers);
                     self.freeze()?;
                 }
                 Action::SaveState { .. } | Action::SavePast(_) | Action::SaveMember { .. } => {
-                    self.saving.next = Some(action);
+                    self.saving.pending = Some(action);
                 }
                 Action::LogAppend(entry) => self.storage.enqueue(&entry)?,
                 Action::InstallLog { view, keep, snapshot, entries } => {
@@ -115,12 +115,15 @@ impl<M: StateMachine> Driver<M> {
                     self.storage.install(view, keep, snapshot, &entries)?;
                 }
                 Action::StoreSnapshot { op, bytes } => self.storage.snapshot(op, bytes)?,
-                // Otherwise whoever logs does so.
-                Action::Acknowledge { op } if !self.endpoint.keeps_log() => self.endpoint.acknowledge(op)?,
+                // With a pinned log, the endpoint acknowledges when it logs.
+                Action::Acknowledge { op } if !self.endpoint.is_log_pinned() => {
+                    self.endpoint.acknowledge(op)?
+                }
                 Action::Acknowledge { .. } => {}
                 Action::EncodeSnapshot(mut snapshot) => {
-                    self.background.supervise(&mut snapshot.image, snapshot.in_parts.then_some(snapshot.op));
-                    if snapshot.in_parts {
+                    self.background
+                        .supervise(&mut snapshot.image, snapshot.is_streamed.then_some(snapshot.op));
+                    if snapshot.is_streamed {
                         self.encoder.write(snapshot);
                     } else if let Some(snapshot) = self.storage.write_snapshot(snapshot)? {
                         self.encoder.encode(snapshot);
@@ -130,9 +133,9 @@ impl<M: StateMachine> Driver<M> {
                     self.endpoint.expect_incarnation(peer, incarnation);
                 }
                 Action::Warn(warning) => report(warning, &self.endpoint, &mut self.inbox.events),
-                Action::Say(news) => self.inbox.events.news(news),
+                Action::Say(event) => self.inbox.events.core_event(event),
                 Action::Fatal(fatal) => {
-                    // What is queued tells the others why.
+                    // The queued messages give the peers the reason.
                     self.endpoint.flush()?;
                     return Err(fatal.into());
                 }
@@ -140,9 +143,9 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    /// U1 to U3: freeze, drain, and only then read when the leader was heard last.
+    /// Freezes and drains, and only then reads the time of the leader's last packet (U1 to U3).
     fn freeze(&mut self) -> Result<(), DriverError> {
-        // What was said before is said in the view that it belongs to.
+        // Queued messages must leave in the view in which they were created.
         self.endpoint.flush()?;
         self.freeze_gate()?;
         self.replica.on_frozen(self.endpoint.now_ns(), self.endpoint.last_leader_ns());
@@ -152,9 +155,9 @@ impl<M: StateMachine> Driver<M> {
     pub(super) fn freeze_gate(&mut self) -> Result<(), DriverError> {
         let now = self.endpoint.now_ns();
         let Self { endpoint, replica, inbox, storage, .. } = self;
-        let mut sink = EventSink { replica, storage: &mut **storage, inbox, now, kept: Ok(()) };
-        let frozen = endpoint.gate().freeze(&mut |event| sink.take(&event));
-        sink.kept?;
+        let mut sink = EventSink { replica, storage: &mut **storage, inbox, now, result: Ok(()) };
+        let frozen = endpoint.gate().freeze(&mut |event| sink.dispatch(&event));
+        sink.result?;
         frozen?;
         Ok(())
     }

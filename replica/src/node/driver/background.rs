@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 use electrode::types::OpNumber;
 
 use super::Driver;
-use crate::core::{About, PinnedState, hang_timeout_ns};
+use crate::core::{EventFields, PinnedState, hang_timeout_ns};
 use crate::machine::{Image, StateMachine, guarded};
 use crate::platform::lower_thread_priority;
 use crate::wire::peer::StateReport;
 
 /// A donor gives up after this many hang timeouts without progress. The limit then grows, so a slow snapshot succeeds in the end.
-const DONATION_TIMEOUTS: u64 = 10;
+const DONOR_TIMEOUTS: u64 = 10;
 const TIMEOUT_GROWTH: u64 = 4;
 
 #[derive(Default)]
@@ -83,7 +83,7 @@ impl<F> Drop for Supervised<F> {
 struct Entry {
     progress: Arc<Progress>,
     /// The op of a snapshot that a member or a backup waits for.
-    donation: Option<OpNumber>,
+    outgoing_op: Option<OpNumber>,
     /// The steps at the last check, when that was, and for how many checks they have not changed.
     steps: u64,
     checked_at: u64,
@@ -99,12 +99,12 @@ impl Entry {
 #[derive(Default)]
 pub(crate) struct Background {
     images: Vec<Entry>,
-    abandoned_donations: u32,
+    abandoned_snapshots: u32,
     hashing: Option<JoinHandle<(Result<StateReport, String>, Duration)>>,
 }
 
 impl Background {
-    pub fn supervise(&mut self, image: &mut Image, donation: Option<OpNumber>) {
+    pub fn supervise(&mut self, image: &mut Image, outgoing_op: Option<OpNumber>) {
         let progress = Arc::<Progress>::default();
         let write = Supervised(Some(Arc::clone(&image.write)), Arc::clone(&progress));
         image.write = Arc::new(move |out| write.call(|write, progress| write(&mut Stream(out, progress))));
@@ -114,7 +114,7 @@ impl Background {
                 verify.call(|verify, progress| verify(version, &mut Stream(bytes, progress)))
             }));
         }
-        self.images.push(Entry { progress, donation, steps: 0, checked_at: 0, stalls: 0 });
+        self.images.push(Entry { progress, outgoing_op, steps: 0, checked_at: 0, stalls: 0 });
     }
 }
 
@@ -169,7 +169,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn check_progress(&mut self, now: u64) {
-        let (Background { images, abandoned_donations, .. }, timeout) =
+        let (Background { images, abandoned_snapshots, .. }, timeout) =
             (&mut self.background, hang_timeout_ns(self.replica.config()));
         images.retain_mut(Entry::is_in_use);
         for entry in images.iter_mut().filter(|entry| now.saturating_sub(entry.checked_at) >= timeout) {
@@ -182,18 +182,18 @@ impl<M: StateMachine> Driver<M> {
                     "a snapshot or digest has made no progress in the application for over {} ms",
                     timeout / 1_000_000
                 );
-                self.inbox.events.warn(About::default(), &text);
+                self.inbox.events.warn(EventFields::default(), &text);
             }
             let stalls_max =
-                TIMEOUT_GROWTH.saturating_pow(*abandoned_donations).saturating_mul(DONATION_TIMEOUTS);
-            if let stalled @ Some(_) = entry.donation.take_if(|_| entry.stalls >= stalls_max) {
+                TIMEOUT_GROWTH.saturating_pow(*abandoned_snapshots).saturating_mul(DONOR_TIMEOUTS);
+            if let stalled @ Some(_) = entry.outgoing_op.take_if(|_| entry.stalls >= stalls_max) {
                 entry.progress.is_cancelled.store(true, Relaxed);
-                *abandoned_donations += 1;
+                *abandoned_snapshots += 1;
                 self.inbox.events.warn(
-                    About::default(),
+                    EventFields::default(),
                     "gave up a snapshot that hangs, so that another member sends one",
                 );
-                self.replica.on_donation_failed(now, stalled);
+                self.replica.on_outgoing_snapshot_failed(now, stalled);
             }
         }
     }

@@ -4,17 +4,17 @@ use electrode::Endpoint;
 use electrode::types::{OpNumber, ReplicaSet};
 
 use super::events::{Events, Remedy};
-use crate::core::{About, Replica, Warning};
+use crate::core::{EventFields, Replica, Warning};
 use crate::machine::StateMachine;
 
-/// What was last reported.
+/// The conditions that were last reported.
 #[derive(Debug, Default)]
 pub(super) struct Diagnostics {
     /// Why the fast path is not in use.
     bypassed: Option<String>,
-    /// Frames of other VLANs may count as the group's own.
-    mistakes_vlans: bool,
-    /// Members to whom the host sends nothing.
+    /// Whether frames from other VLANs may be accepted.
+    ignores_vlan_tags: bool,
+    /// The members to which sends fail.
     refused: ReplicaSet,
     /// Whether this leader sends jumbo frames.
     is_jumbo: bool,
@@ -28,7 +28,7 @@ const SLOW_NS: u64 = 1_000_000_000;
 #[derive(Debug, Default)]
 struct Disk {
     durable: OpNumber,
-    /// When it got something done last, or had nothing to do.
+    /// The last time that the disk made progress or was idle.
     since: u64,
     is_slow: bool,
 }
@@ -57,12 +57,14 @@ impl Diagnostics {
     pub fn check_disk(&mut self, now: u64, durable: OpNumber, is_storing: bool, events: &mut Events) {
         match self.disk.poll(now, durable, is_storing) {
             Some(DiskEvent::Stalled) => events.warn(
-                About::default(),
+                EventFields::default(),
                 "the disk has stalled for a second; this replica acknowledges nothing until it resumes",
             ),
             Some(DiskEvent::Resumed { after_ns }) => {
-                events
-                    .say(About::default(), &format!("the disk resumed after {:.1} s", after_ns as f64 / 1e9));
+                events.info(
+                    EventFields::default(),
+                    &format!("the disk resumed after {:.1} s", after_ns as f64 / 1e9),
+                );
             }
             None => {}
         }
@@ -84,7 +86,7 @@ impl Diagnostics {
                         .to_owned()
                 }
             };
-            events.say(About::default(), &text);
+            events.info(EventFields::default(), &text);
         }
     }
 
@@ -101,29 +103,29 @@ impl Diagnostics {
         if reason == self.bypassed.as_deref() {
             return;
         }
-        // Also if another reason is found: it may have another remedy.
+        // A different reason is reported too, because it may have a different remedy.
         self.bypassed = reason.map(str::to_owned);
         match reason {
             Some(reason) => events.warn(
-                About::default(),
+                EventFields::default(),
                 &format!("the kernel fast path is not in use, so this replica is slower: {reason}"),
             ),
-            None => events.say(About::default(), "the kernel fast path is in use again"),
+            None => events.info(EventFields::default(), "the kernel fast path is in use again"),
         }
     }
 
     /// An explicitly chosen XDP hook stays in use, even on an interface with VLANs.
     fn check_vlans(&mut self, endpoint: &Endpoint, events: &mut Events) {
-        let mistakes = endpoint.mistakes_vlans();
-        if mistakes && !self.mistakes_vlans {
-            events.advise(
-                About::default(),
+        let ignores_tags = endpoint.accepts_foreign_vlans();
+        if ignores_tags && !self.ignores_vlan_tags {
+            events.warn_with_hint(
+                EventFields::default(),
                 Remedy::UseTcHook,
                 "this replica's interface carries VLANs, whose tags XDP may not see: packets from another \
                  VLAN could be accepted as coming from members. Use the TC hook instead",
             );
         }
-        self.mistakes_vlans = mistakes;
+        self.ignores_vlan_tags = ignores_tags;
     }
 
     fn check_send_errors(&mut self, endpoint: &Endpoint, events: &mut Events) {
@@ -137,11 +139,12 @@ impl Diagnostics {
                      firewall's output rules (`nft list ruleset`) and the route (`ip route get {}`)",
                     address.ip()
                 );
-                events.warn_always(About::member(member).at(address), &warning);
+                events.warn_always(EventFields::member(member).at(address), &warning);
             }
         }
         for member in self.refused.difference(refused).iter() {
-            events.say(About::member(member), &format!("this host can send to replica {member} again"));
+            events
+                .info(EventFields::member(member), &format!("this host can send to replica {member} again"));
         }
         self.refused = refused;
     }
@@ -161,22 +164,22 @@ pub(super) fn report(warning: Warning, endpoint: &Endpoint, events: &mut Events)
         Warning::Missing { members } => {
             let addresses = members.iter().map(|member| address_of(endpoint, member));
             let text = format!("{warning} They are expected at {}", addresses.collect::<Vec<_>>().join(", "));
-            events.warn_always(About::default(), &text);
+            events.warn_always(EventFields::default(), &text);
         }
         // Never suppressed as a repetition: the member was reachable since the last report.
         Warning::Silent { member } => {
-            let (theirs, own) = (endpoint.members()[member.index()], endpoint.local_addr());
+            let (remote, local) = (endpoint.members()[member.index()], endpoint.local_addr());
             let text =
-                format!("{warning}. Local address {own}, remote address {}", address_of(endpoint, member));
-            events.warn_always(About::member(member).at(theirs), &text);
+                format!("{warning}. Local address {local}, remote address {}", address_of(endpoint, member));
+            events.warn_always(EventFields::member(member).at(remote), &text);
         }
         Warning::OtherFounding { .. } => {
-            events.advise(warning.about(), Remedy::Bootstrap, &warning.to_string())
+            events.warn_with_hint(warning.fields(), Remedy::Bootstrap, &warning.to_string())
         }
         Warning::UnknownVoter(_) => {
-            events.advise(warning.about(), Remedy::UpdateConfig, &warning.to_string())
+            events.warn_with_hint(warning.fields(), Remedy::UpdateConfig, &warning.to_string())
         }
-        _ => events.warn(warning.about(), &warning.to_string()),
+        _ => events.warn(warning.fields(), &warning.to_string()),
     }
 }
 
@@ -185,12 +188,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_hangs_is_named_once() {
+    fn disk_stall_is_reported_once() {
         const MS: u64 = 1_000_000;
         let mut disk = Disk::default();
         let mut poll = |ms: u64, durable, is_storing| disk.poll(ms * MS, OpNumber(durable), is_storing);
-        assert_eq!(poll(5000, 0, false), None, "there was nothing to do");
-        // Under load something is always on its way.
+        assert_eq!(poll(5000, 0, false), None, "the disk was idle");
+        // Under load, a write is always pending.
         assert!((5000..8000).all(|ms| poll(ms, ms, true).is_none()));
         assert_eq!(poll(8998, 7999, true), None);
         assert_eq!(poll(9000, 7999, true), Some(DiskEvent::Stalled));

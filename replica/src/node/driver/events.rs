@@ -1,22 +1,21 @@
-//! What a member tells its operator: to whoever asked for it ([`super::Driver::tell`]), and as events of `tracing`, with the member's
-//! index and whatever view, leader, member or op it is about as fields.
+//! A member's log messages. They go to the [callback](super::Driver::set_notice_callback) and to `tracing`,
+//! with the replica, view, member, op and address as fields.
 //!
-//! What is said again and again is counted instead, and the count goes with the next time.
+//! Repeated warnings are suppressed, and their count is added to the next one that is emitted.
 
 use std::fmt;
 use std::time::{Duration, Instant};
 
 use tracing::field::display;
 
-use crate::core::{About, News};
+use crate::core::{EventFields, ReplicaEvent};
 
-/// The same words are not said again before this.
-const PAUSE: Duration = Duration::from_secs(60);
-/// Sentences remembered.
-const SAID_MAX: usize = 32;
+/// The minimum time between identical warnings.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+const RECENT_WARNINGS_MAX: usize = 32;
 
 /// A callback that receives log messages.
-pub type Operator = dyn FnMut(Notice<'_>) + Send;
+pub type NoticeCallback = dyn FnMut(Notice<'_>) + Send;
 
 /// A log message for the operator.
 #[doc(alias = "Event")]
@@ -58,89 +57,92 @@ pub enum Remedy {
 pub(crate) type Hints = fn(Remedy) -> Option<&'static str>;
 
 #[derive(Debug)]
-struct Said {
+struct RecentWarning {
     text: String,
     at: Instant,
-    /// Times since that it was not said.
-    kept_back: u64,
+    /// The number of repeats since it was last emitted.
+    suppressed: u64,
 }
 
-/// Who is told, and what was.
+/// Emits log messages, and rate-limits warnings.
 #[derive(Default)]
 pub(super) struct Events {
-    pub operator: Option<Box<Operator>>,
+    pub callback: Option<Box<NoticeCallback>>,
     /// Index of this member.
     pub replica: u8,
     pub hints: Option<Hints>,
-    said: Vec<Said>,
+    recent: Vec<RecentWarning>,
 }
 
 impl Events {
     /// Emits a warning, unless it was emitted recently.
-    pub fn warn(&mut self, about: About, text: &str) {
+    pub fn warn(&mut self, fields: EventFields, text: &str) {
         match self.is_due(text, Instant::now()) {
-            Some(0) => self.warn_always(about, text),
-            Some(times) => self.warn_always(about, &format!("{text} (repeated {times} more times)")),
+            Some(0) => self.warn_always(fields, text),
+            Some(times) => self.warn_always(fields, &format!("{text} (repeated {times} more times)")),
             None => {}
         }
     }
 
     /// Like [`Self::warn`], with the application's hint.
-    pub fn advise(&mut self, about: About, remedy: Remedy, text: &str) {
-        self.warn(about, &self.with_hint(remedy, text));
+    pub fn warn_with_hint(&mut self, fields: EventFields, remedy: Remedy, text: &str) {
+        self.warn(fields, &self.with_hint(remedy, text));
     }
 
-    pub fn warn_always(&mut self, about: About, text: &str) {
-        self.emit(about, Notice::Warning(text));
+    pub fn warn_always(&mut self, fields: EventFields, text: &str) {
+        self.emit(fields, Notice::Warning(text));
     }
 
     /// Emits an informational event.
-    pub fn say(&mut self, about: About, text: &str) {
-        self.emit(about, Notice::News(text));
+    pub fn info(&mut self, fields: EventFields, text: &str) {
+        self.emit(fields, Notice::News(text));
     }
 
     /// Emits an event of the core.
-    pub fn news(&mut self, news: News) {
-        let text = match news {
-            News::AwaitsLogs { .. } => self.with_hint(Remedy::RecoverWithoutMissing, news),
-            News::AwaitsOperator { .. } | News::AwaitsCommitted { .. } | News::Conflict { .. } => {
-                self.with_hint(Remedy::Recover, news)
-            }
-            _ => news.to_string(),
+    pub fn core_event(&mut self, event: ReplicaEvent) {
+        let text = match event {
+            ReplicaEvent::AwaitsLogs { .. } => self.with_hint(Remedy::RecoverWithoutMissing, event),
+            ReplicaEvent::AwaitsOperator { .. }
+            | ReplicaEvent::AwaitsCommitted { .. }
+            | ReplicaEvent::Conflict { .. } => self.with_hint(Remedy::Recover, event),
+            _ => event.to_string(),
         };
-        self.emit(news.about(), if news.is_warning() { Notice::Warning(&text) } else { Notice::News(&text) });
+        self.emit(
+            event.fields(),
+            if event.is_warning() { Notice::Warning(&text) } else { Notice::News(&text) },
+        );
     }
 
     fn with_hint(&self, remedy: Remedy, text: impl fmt::Display) -> String {
         self.hints.and_then(|hints| hints(remedy)).map_or(text.to_string(), |hint| format!("{text} ({hint})"))
     }
 
-    fn emit(&mut self, about: About, notice: Notice<'_>) {
-        let (view, op) = (about.view.map(|view| view.0), about.op.map(|op| op.0));
-        let (member, address) = (about.member.map(|member| member.0), about.address.map(display));
+    fn emit(&mut self, fields: EventFields, notice: Notice<'_>) {
+        let (view, op) = (fields.view.map(|view| view.0), fields.op.map(|op| op.0));
+        let (member, address) = (fields.member.map(|member| member.0), fields.address.map(display));
         let replica = self.replica;
         match notice {
             Notice::News(text) => tracing::info!(replica, view, member, op, address, "{text}"),
             Notice::Warning(text) => tracing::warn!(replica, view, member, op, address, "{text}"),
         }
-        self.operator.iter_mut().for_each(|operator| operator(notice));
+        self.callback.iter_mut().for_each(|callback| callback(notice));
     }
 
-    /// Whether it is time to say this, and how often it was not said since the last time.
+    /// If the warning is due, returns how often it was suppressed since it was last emitted.
     fn is_due(&mut self, text: &str, now: Instant) -> Option<u64> {
-        if let Some(said) = self.said.iter_mut().find(|said| said.text == text) {
-            if now.duration_since(said.at) < PAUSE {
-                said.kept_back += 1;
+        if let Some(recent) = self.recent.iter_mut().find(|recent| recent.text == text) {
+            if now.duration_since(recent.at) < REPEAT_INTERVAL {
+                recent.suppressed += 1;
                 return None;
             }
-            said.at = now;
-            return Some(std::mem::take(&mut said.kept_back));
+            recent.at = now;
+            return Some(std::mem::take(&mut recent.suppressed));
         }
-        if self.said.len() == SAID_MAX {
-            let oldest = self.said.iter().enumerate().min_by_key(|(_, said)| said.at).map(|(at, _)| at);
-            self.said.swap_remove(oldest.unwrap_or(0));
+        if self.recent.len() == RECENT_WARNINGS_MAX {
+            let oldest = self.recent.iter().enumerate().min_by_key(|(_, recent)| recent.at).map(|(at, _)| at);
+            self.recent.swap_remove(oldest.unwrap_or(0));
         }
-        self.said.push(Said { text: text.to_owned(), at: now, kept_back: 0 });
+        self.recent.push(RecentWarning { text: text.to_owned(), at: now, suppressed: 0 });
         Some(0)
     }
 }
@@ -152,26 +154,26 @@ mod tests {
     #[test]
     fn a_warning_carries_the_hint_for_its_remedy() {
         let (mut events, (sender, notices)) = (Events::default(), std::sync::mpsc::channel());
-        events.operator = Some(Box::new(move |notice| sender.send(notice.to_string()).unwrap()));
+        events.callback = Some(Box::new(move |notice| sender.send(notice.to_string()).unwrap()));
         events.hints = Some(|remedy| (remedy == Remedy::Recover).then_some("run it"));
-        events.advise(About::default(), Remedy::Recover, "a");
-        events.advise(About::default(), Remedy::Bootstrap, "b");
+        events.warn_with_hint(EventFields::default(), Remedy::Recover, "a");
+        events.warn_with_hint(EventFields::default(), Remedy::Bootstrap, "b");
         assert_eq!(notices.try_iter().collect::<Vec<_>>(), ["warning: a (run it)", "warning: b"]);
     }
 
     #[test]
-    fn what_is_repeated_is_counted() {
-        let (mut events, begin) = (Events::default(), Instant::now());
-        assert_eq!(events.is_due("a", begin), Some(0));
-        assert_eq!(events.is_due("b", begin), Some(0));
+    fn repeated_warnings_are_counted() {
+        let (mut events, start) = (Events::default(), Instant::now());
+        assert_eq!(events.is_due("a", start), Some(0));
+        assert_eq!(events.is_due("b", start), Some(0));
         for _ in 0..5 {
-            assert_eq!(events.is_due("a", begin + PAUSE / 2), None);
+            assert_eq!(events.is_due("a", start + REPEAT_INTERVAL / 2), None);
         }
-        assert_eq!(events.is_due("a", begin + PAUSE), Some(5));
-        for other in 0..10 * SAID_MAX {
-            assert_eq!(events.is_due(&other.to_string(), begin), Some(0));
+        assert_eq!(events.is_due("a", start + REPEAT_INTERVAL), Some(5));
+        for other in 0..10 * RECENT_WARNINGS_MAX {
+            assert_eq!(events.is_due(&other.to_string(), start), Some(0));
         }
-        assert_eq!(events.said.len(), SAID_MAX);
-        assert_eq!(events.is_due("a", begin + PAUSE), None, "the latest is remembered");
+        assert_eq!(events.recent.len(), RECENT_WARNINGS_MAX);
+        assert_eq!(events.is_due("a", start + REPEAT_INTERVAL), None, "the latest is remembered");
     }
 }

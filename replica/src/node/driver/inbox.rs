@@ -1,4 +1,4 @@
-//! The endpoint's events become the replica's inputs.
+//! Dispatches the endpoint's events to the replica.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -8,9 +8,9 @@ use electrode::types::OpNumber;
 
 use super::events::{Events, Remedy};
 use super::local::Local;
+use super::membership::AdminRequest;
 use super::path_mtu::PathMtu;
-use super::votes::Wish;
-use crate::core::{About, Action, Replica};
+use crate::core::{Action, EventFields, Replica};
 use crate::machine::StateMachine;
 use crate::wire::codec;
 use crate::wire::message::Packet;
@@ -18,49 +18,46 @@ use crate::wire::peer::PeerMessage;
 use crate::wire::progress::ProgressQuery;
 use crate::wire::recovery::{self, Datagram};
 
-/// Status requests answered between two polls; more are dropped, for anybody can ask.
-const STATUS_MAX: usize = 4;
-/// Warnings of one kind are printed once in so many nanoseconds.
+/// The limit on status requests, and on admin requests, per poll. Further ones are dropped, because any host can send them.
+const PENDING_REQUESTS_MAX: usize = 4;
+/// The minimum time between two warnings about a configuration mismatch.
 const WARN_EVERY_NS: u64 = 1_000_000_000;
-/// The simulator plays the operator, and matches the advice in this text.
-const MOVED_AWAY: &str = "members were added or moved without this replica's knowledge. It learns their addresses from any \
+/// The simulated operator matches this text.
+const STALE_ADDRESSES: &str = "members were added or moved without this replica's knowledge. It learns their addresses from any \
      member that it knows; if none of those is running, give it an up-to-date cluster.toml from another host";
 
-/// Sees what the endpoint hands to the replica and what the replica wants done, for checkers.
+/// Observes a replica's events and actions, for invariant checkers.
 pub trait Observer: Send {
-    /// Is about to be handed to the replica.
+    /// Called before the replica gets an event.
     fn event(&mut self, event: &Event<'_>);
-    /// Is about to be carried out.
+    /// Called before an action is executed.
     fn action(&mut self, action: &Action);
 }
 
-/// A status request.
 #[derive(Copy, Clone, Debug)]
-pub(super) struct Asked {
-    pub by: SocketAddr,
+pub(super) struct StatusRequest {
+    pub from: SocketAddr,
     pub nonce: u64,
-    /// Longest reply: whoever asks in somebody else's name has others send no more than it sends itself.
+    /// The size of the request. The reply must not be larger, which prevents amplification attacks.
     pub bytes_max: usize,
 }
 
-/// Where the endpoint's events go.
+/// Receives the endpoint's events, and queues the requests that the driver serves.
 #[derive(Default)]
 pub(super) struct Inbox {
-    /// Status requests to answer.
-    pub asked: VecDeque<Asked>,
-    /// What operators ask for, and whose they are.
-    pub wishes: VecDeque<(SocketAddr, Wish)>,
+    pub status_requests: VecDeque<StatusRequest>,
+    /// Operators' requests, with their source addresses.
+    pub admin_requests: VecDeque<(SocketAddr, AdminRequest)>,
     pub path_mtu: PathMtu,
     warned_at: u64,
     pub observer: Option<Box<dyn Observer>>,
-    /// What an operator should know.
     pub events: Events,
-    /// Requests of this process.
+    /// The clients in this process.
     pub local: Option<Local>,
 }
 
 impl Inbox {
-    pub fn take<M: StateMachine>(&mut self, replica: &mut Replica<M>, now: u64, event: &Event<'_>) {
+    pub fn dispatch<M: StateMachine>(&mut self, replica: &mut Replica<M>, now: u64, event: &Event<'_>) {
         if let Some(observer) = &mut self.observer {
             observer.event(event);
         }
@@ -70,20 +67,20 @@ impl Inbox {
             }
             Event::Commit { view, commit } => replica.on_commit(view, commit),
             Event::Quorum { last, .. } => replica.on_quorum(now, last),
-            Event::Gap { have, missing } => replica.on_gap(now, have, missing),
+            Event::Gap { have: received, missing } => replica.on_gap(now, received, missing),
             Event::Tail { view, sender, number, last } => replica.on_tail_at(now, sender, view, number, last),
             Event::NewerView { view, .. } => replica.on_newer_view(now, view),
-            // Nobody can be answered there; those of this process come another way.
+            // Port 0 is reserved for local clients, and cannot receive a reply.
             Event::Message { from, .. } if from.port() == 0 => {}
             Event::Message { from, sender, incarnation, fresh, payload } => match Packet::parse(payload) {
                 Ok(packet) if self.local.as_mut().is_some_and(|local| local.on_packet(&packet)) => {}
                 Ok(Packet::Request(request)) => replica.on_request(now, from, request),
-                Ok(Packet::Row(row)) => {
-                    row.requests().for_each(|request| replica.on_request(now, from, request))
+                Ok(Packet::Row(batch)) => {
+                    batch.requests().for_each(|request| replica.on_request(now, from, request))
                 }
-                Ok(Packet::Part(part)) => replica.on_part(now, from, part),
-                Ok(Packet::Have(have)) => replica.on_have(now, from, have),
-                Ok(Packet::GetCopy(question)) => replica.on_get_copy(now, from, question),
+                Ok(Packet::Part(fragment)) => replica.on_part(now, from, fragment),
+                Ok(Packet::Have(received)) => replica.on_have(now, from, received),
+                Ok(Packet::GetCopy(get_copy)) => replica.on_get_copy(now, from, get_copy),
                 Ok(Packet::Peer(bytes)) => match (sender, codec::decode(bytes)) {
                     (Some(sender), Ok(message)) if fresh => {
                         replica.on_member_heard(now, sender, incarnation);
@@ -94,38 +91,44 @@ impl Inbox {
                         if fresh && message.is_plausible(replica.view()) {
                             replica.on_unlisted_message(now, &message);
                         }
-                        if matches!(message, PeerMessage::Places { sum } if sum > replica.places().sum())
+                        if matches!(message, PeerMessage::Places { sum } if sum > replica.addresses().sum())
                             && !replica.has_quorum()
                         {
-                            self.events.advise(About::default(), Remedy::UpdateConfig, MOVED_AWAY);
+                            self.events.warn_with_hint(
+                                EventFields::default(),
+                                Remedy::UpdateConfig,
+                                STALE_ADDRESSES,
+                            );
                         }
                     }
                     _ => {}
                 },
-                Ok(Packet::StatusRequest { nonce, bytes }) if self.asked.len() < STATUS_MAX => {
-                    if ProgressQuery::of(nonce) == Some(ProgressQuery::Probe) {
+                Ok(Packet::StatusRequest { nonce, bytes })
+                    if self.status_requests.len() < PENDING_REQUESTS_MAX =>
+                {
+                    if ProgressQuery::from_nonce(nonce) == Some(ProgressQuery::Probe) {
                         replica.probe_if_idle();
                     }
-                    self.asked.push_back(Asked { by: from, nonce, bytes_max: bytes });
+                    self.status_requests.push_back(StatusRequest { from, nonce, bytes_max: bytes });
                 }
-                Ok(Packet::ChangeVote(wish)) if self.wishes.len() < STATUS_MAX => {
-                    self.wishes.push_back((from, Wish::Vote(wish)));
+                Ok(Packet::ChangeVote(change)) if self.admin_requests.len() < PENDING_REQUESTS_MAX => {
+                    self.admin_requests.push_back((from, AdminRequest::Vote(change)));
                 }
-                Ok(Packet::ChangePlace(wish)) if self.wishes.len() < STATUS_MAX => {
-                    self.wishes.push_back((from, Wish::Place(wish)));
+                Ok(Packet::ChangePlace(change)) if self.admin_requests.len() < PENDING_REQUESTS_MAX => {
+                    self.admin_requests.push_back((from, AdminRequest::Address(change)));
                 }
                 Ok(Packet::StatusReply { nonce, .. }) => {
-                    sender.into_iter().for_each(|sender| self.path_mtu.hear(sender, nonce));
+                    sender.into_iter().for_each(|sender| self.path_mtu.on_response(sender, nonce));
                 }
                 Ok(Packet::StatusRequest { .. } | Packet::ChangeVote(_) | Packet::ChangePlace(_)) => {}
                 Err(_) if replica.on_conditional(now, from, payload) => {}
-                Err(_) if self.wishes.len() < STATUS_MAX => {
-                    let wish = recovery::Request::parse(payload)
-                        .map(Wish::Step)
-                        .or_else(|| recovery::RecoveryRequest::parse(payload).map(Wish::Recovery));
-                    self.wishes.extend(wish.map(|wish| (from, wish)));
+                Err(_) if self.admin_requests.len() < PENDING_REQUESTS_MAX => {
+                    let change = recovery::Request::parse(payload)
+                        .map(AdminRequest::Step)
+                        .or_else(|| recovery::RecoveryRequest::parse(payload).map(AdminRequest::Recovery));
+                    self.admin_requests.extend(change.map(|change| (from, change)));
                 }
-                // Replies are for clients; what is malformed was counted by nobody's wish.
+                // Responses are meant for clients, and malformed packets are dropped.
                 Ok(
                     Packet::Reply(_)
                     | Packet::RowReply(_)
@@ -150,7 +153,7 @@ impl Inbox {
                          bootstrap replicas of the old group with an empty directory"
                     )
                 };
-                self.events.warn(About::default().at(from), &text);
+                self.events.warn(EventFields::default().at(from), &text);
             }
             _ => {}
         }
@@ -169,13 +172,13 @@ mod tests {
 
     const HASH: u64 = 5;
 
-    /// What replica 0 of three does about a message from there.
-    fn takes(replica: &mut Replica, sender: Option<u8>, fresh: bool, message: &PeerMessage) -> Vec<Action> {
+    /// Delivers a peer message, and returns the resulting actions.
+    fn deliver(replica: &mut Replica, sender: Option<u8>, fresh: bool, message: &PeerMessage) -> Vec<Action> {
         let payload = codec::encode(message);
         let from = ([10, 0, 0, 2], 7100).into();
         let sender = sender.map(ReplicaId);
         let event = Event::Message { from, sender, incarnation: 7, fresh, payload: &payload };
-        Inbox::default().take(replica, 0, &event);
+        Inbox::default().dispatch(replica, 0, &event);
         std::iter::from_fn(|| replica.next_action())
             .filter(|action| !matches!(action, Action::Say(_)))
             .collect()
@@ -188,27 +191,26 @@ mod tests {
         replica
     }
 
-    /// Whoever sends it, from whatever address: no member, no message between members.
     #[test]
-    fn messages_between_members_are_members() {
+    fn peer_messages_from_non_members_are_ignored() {
         let hello = PeerMessage::Hello { config_hash: HASH, born: 7 };
         for sender in [None, Some(0), Some(3), Some(255)] {
-            assert_eq!(takes(&mut replica(), sender, true, &hello), [], "{sender:?}");
+            assert_eq!(deliver(&mut replica(), sender, true, &hello), [], "{sender:?}");
         }
-        assert_ne!(takes(&mut replica(), Some(1), true, &hello), []);
+        assert_ne!(deliver(&mut replica(), Some(1), true, &hello), []);
     }
 
     #[test]
-    fn a_question_that_was_heard_before_is_not_answered() {
+    fn replayed_request_gets_no_response() {
         let mut replica = replica();
-        takes(&mut replica, Some(1), true, &PeerMessage::Hello { config_hash: HASH, born: 7 });
+        deliver(&mut replica, Some(1), true, &PeerMessage::Hello { config_hash: HASH, born: 7 });
         let welcome = PeerMessage::Welcome { config_hash: HASH, incarnation: 1, born: 7 };
-        takes(&mut replica, Some(1), true, &welcome);
+        deliver(&mut replica, Some(1), true, &welcome);
         replica.on_tick(u64::MAX / 2);
         while replica.next_action().is_some() {}
         assert!(replica.is_leading());
-        let question = PeerMessage::AskStartView { view: View(0) };
-        assert_eq!(takes(&mut replica, Some(1), false, &question), []);
-        assert_eq!(takes(&mut replica, Some(1), true, &question).len(), 1);
+        let request = PeerMessage::AskStartView { view: View(0) };
+        assert_eq!(deliver(&mut replica, Some(1), false, &request), []);
+        assert_eq!(deliver(&mut replica, Some(1), true, &request).len(), 1);
     }
 }

@@ -12,7 +12,7 @@ use std::time::Instant;
 use electrode::types::View;
 
 use crate::client::calls::Calls;
-use crate::client::handout::{Answer, hand_out};
+use crate::client::completions::{Outcome, complete_all};
 use crate::client::packets::Packets;
 use crate::client::queue::{Consumer, Request, lock};
 use crate::core::Replica;
@@ -25,15 +25,15 @@ use crate::wire::message::Packet;
 pub(crate) const NODE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 pub(crate) fn address_of(slot: usize) -> SocketAddr {
-    (Ipv4Addr::from_bits(u32::try_from(slot + 1).expect("slots take memory")), 0).into()
+    (Ipv4Addr::from_bits(u32::try_from(slot + 1).expect("fewer than 2^32 local clients")), 0).into()
 }
 
 /// Passes a packet of a local session to the replica.
 pub(super) fn deliver<M: StateMachine>(replica: &mut Replica<M>, now: u64, from: SocketAddr, payload: &[u8]) {
     match Packet::parse(payload) {
         Ok(Packet::Request(request)) => replica.on_request(now, from, request),
-        Ok(Packet::Part(part)) => replica.on_part(now, from, part),
-        Ok(Packet::Have(have)) => replica.on_have(now, from, have),
+        Ok(Packet::Part(fragment)) => replica.on_part(now, from, fragment),
+        Ok(Packet::Have(ack)) => replica.on_have(now, from, ack),
         Err(_) if replica.on_conditional(now, from, payload) => {}
         _ => debug_assert!(false, "a session sends nothing else"),
     }
@@ -44,9 +44,9 @@ pub(crate) struct Local {
     pub consumer: Consumer,
     /// The node's own sessions, shared with its watchdog. A driver without a node has neither these nor a status.
     pub calls: Option<Arc<Mutex<Calls>>>,
-    answered: Vec<(Request, Answer)>,
+    completed: Vec<(Request, Outcome)>,
     pub status: Option<StatusPublisher>,
-    /// Shows the watchdog that the timers of the calls run.
+    /// Counts polls, so that the watchdog can tell that the calls' timers are running.
     pub polls: Arc<AtomicU64>,
     replies: Packets,
     /// The view whose leader the calls were directed to.
@@ -63,7 +63,7 @@ impl Local {
             transport,
             consumer,
             calls: None,
-            answered: Vec::new(),
+            completed: Vec::new(),
             status: None,
             polls: Arc::default(),
             replies,
@@ -93,10 +93,10 @@ impl Local {
             if requests.len() > 0 && calls.deadline().is_none() {
                 self.now = Instant::now();
             }
-            requests.for_each(|request| calls.begin(request, self.now));
-            let view = replica.is_led().then(|| replica.view());
+            requests.for_each(|request| calls.submit(request, self.now));
+            let view = replica.is_normal().then(|| replica.view());
             if std::mem::replace(&mut self.view, view) != view && view.is_some() {
-                calls.turn_to(replica.leader().index(), self.now);
+                calls.on_new_leader(replica.leader().index(), self.now);
             }
             calls.on_time(self.now);
         }
@@ -111,7 +111,7 @@ impl Local {
             && self.calls.as_ref().is_some_and(|calls| lock(calls).on_packet(packet, self.now))
     }
 
-    /// Takes responses of this replica to a local address.
+    /// Delivers this replica's responses to a local address.
     pub fn reply<'a>(&mut self, to: SocketAddr, payloads: impl Iterator<Item = &'a [u8]>) {
         let IpAddr::V4(address) = to.ip() else { return };
         if let Some(slot) = address.to_bits().checked_sub(1) {
@@ -124,9 +124,9 @@ impl Local {
     /// Wakes the clients that have responses.
     pub fn flush(&mut self) {
         if let Some(calls) = &self.calls {
-            lock(calls).swap_answered(&mut self.answered);
-            self.consumer.queue.busy_poll.offer(&mut self.answered);
-            hand_out(&mut self.answered);
+            lock(calls).swap_completed(&mut self.completed);
+            self.consumer.queue.busy_poll.forward_to_poller(&mut self.completed);
+            complete_all(&mut self.completed);
         }
         self.transport.complete(&mut self.replies);
     }

@@ -3,7 +3,7 @@
 use electrode::Endpoint;
 
 use super::events::Events;
-use crate::core::{About, Replica};
+use crate::core::{EventFields, Replica};
 use crate::machine::StateMachine;
 
 #[derive(Default)]
@@ -19,16 +19,17 @@ impl SnapshotPacer {
         replica: &mut Replica<impl StateMachine>,
         events: &mut Events,
     ) {
-        if replica.fetchers().next().is_none() {
+        if replica.snapshot_receivers().next().is_none() {
             if self.device_paces.take() == Some(true) {
                 endpoint.set_pace(None);
-                replica.leave_pace_to_device(false);
+                replica.set_device_pacing(false);
             }
         } else if self.device_paces.is_none() {
             let paces = *self.device_paces.insert(endpoint.can_pace());
-            replica.leave_pace_to_device(paces);
+            replica.set_device_pacing(paces);
             if paces {
-                events.say(About::default(), "outgoing snapshots are paced by the interface's fq qdisc");
+                events
+                    .info(EventFields::default(), "outgoing snapshots are paced by the interface's fq qdisc");
             }
         } else if self.device_paces == Some(true) {
             endpoint.set_pace(replica.transfer_bytes_per_s());

@@ -1,72 +1,73 @@
 //! Writes what must be stored before the replica continues: its metadata and, with durability `process`, drained log entries.
 
-use electrode::{Event, Keeping};
+use electrode::{Event, PersistRequest};
 
 use super::inbox::Inbox;
 use super::{Driver, DriverError};
-use crate::core::{About, Action, Replica};
+use crate::core::{Action, EventFields, Replica};
 use crate::machine::StateMachine;
 use crate::storage::{HistoryRecord, KernelLog, Storage, StorageError};
 
-/// The least time between two writes of the commit number.
+/// The minimum time between two writes of the commit number.
 const HISTORY_INTERVAL_NS: u64 = 10_000_000;
 
-/// Takes what an endpoint hands over. A failure to keep it ends the replica.
+/// Receives the endpoint's events, and stores drained log entries. A storage error stops the replica.
 pub(super) struct EventSink<'a, M> {
     pub replica: &'a mut Replica<M>,
     pub storage: &'a mut dyn Storage,
     pub inbox: &'a mut Inbox,
     pub now: u64,
-    pub kept: Result<(), StorageError>,
+    pub result: Result<(), StorageError>,
 }
 
 impl<M: StateMachine> EventSink<'_, M> {
-    pub fn take(&mut self, event: &Event<'_>) {
+    pub fn dispatch(&mut self, event: &Event<'_>) {
         match event {
-            Event::Keep(keeping) => self.kept = self.keep(keeping),
-            event => self.inbox.take(self.replica, self.now, event),
+            Event::Keep(request) => self.result = self.store_drained(request),
+            event => self.inbox.dispatch(self.replica, self.now, event),
         }
     }
 
-    /// Writes what the kernel forgets, or others hear of, after this.
-    fn keep(&mut self, keeping: &Keeping<'_>) -> Result<(), StorageError> {
+    /// Writes the drained entries, before the kernel reuses their slots or the endpoint acknowledges them.
+    fn store_drained(&mut self, request: &PersistRequest<'_>) -> Result<(), StorageError> {
         while let Some(entry) = self.replica.next_logged() {
             self.storage.append(&entry)?;
         }
         self.storage.poll()?;
-        keeping.done();
+        request.done();
         Ok(())
     }
 }
 
-/// What is to be written next.
+/// The state of metadata writes.
 #[derive(Debug, Default)]
-pub(super) struct Saving {
-    pub next: Option<Action>,
-    /// The operator knows that it cannot be written.
-    told: bool,
-    /// What the storage was last given, and when it gets more at the earliest.
+pub(super) struct MetadataWrites {
+    pub pending: Option<Action>,
+    /// Whether the failure of the pending write was reported.
+    has_warned: bool,
+    /// The last history passed to the storage, and the earliest time of the next.
     history: HistoryRecord,
     history_at: u64,
 }
 
 impl<M: StateMachine> Driver<M> {
-    /// Writes what must be on disk before anything that follows; whether it is. A replica that holds in memory what the group may
-    /// need waits for a disk that takes nothing.
+    /// Writes metadata that must be durable before any later action, and returns whether that succeeded. In
+    /// `memory` mode, the replica retries after an I/O error instead of stopping, because the group may need
+    /// its state.
     pub(super) fn save(&mut self, action: Action) -> Result<bool, DriverError> {
-        // What was said before need not wait for the disk.
+        // Earlier messages need not wait for the disk.
         self.endpoint.flush()?;
         let saved = match &action {
             Action::SaveState { view, last_normal_view } => self.storage.save_state(*view, *last_normal_view),
-            Action::SavePast(past) => self.storage.save_past(past),
-            Action::SaveMember { peer, born } => self.storage.save_member(*peer, *born),
+            Action::SavePast(meta) => self.storage.save_past(meta),
+            Action::SaveMember { peer, born: storage_id } => self.storage.save_member(*peer, *storage_id),
             _ => Ok(()),
         };
         match saved {
             Err(StorageError::Io { what, path, source }) if !self.replica.config().durable => {
-                if !std::mem::replace(&mut self.saving.told, true) {
+                if !std::mem::replace(&mut self.saving.has_warned, true) {
                     self.inbox.events.warn(
-                        About::default(),
+                        EventFields::default(),
                         &format!(
                             "{what} {}: {source}. This replica keeps its state and waits until the write \
                          succeeds: is the disk full?",
@@ -74,11 +75,11 @@ impl<M: StateMachine> Driver<M> {
                         ),
                     );
                 }
-                self.saving.next = Some(action);
+                self.saving.pending = Some(action);
                 Ok(false)
             }
             saved => {
-                self.saving.told = false;
+                self.saving.has_warned = false;
                 self.replica.on_saved(self.endpoint.now_ns());
                 Ok(saved.map(|()| true)?)
             }
@@ -113,16 +114,16 @@ impl<M: StateMachine> Driver<M> {
         let Some(min) = self.snapshot_bytes_min else { return };
         let bytes = if self.storage.is_snapshot_premature() { u64::MAX } else { min };
         if bytes != self.replica.config().snapshot_bytes {
-            self.replica.set_pace(|config| config.snapshot_bytes = bytes);
+            self.replica.update_config(|config| config.snapshot_bytes = bytes);
         }
     }
 
-    /// The endpoint keeps its part of the log there.
-    pub(crate) fn close_with(&mut self, log: Option<KernelLog>) {
+    /// Sets the pinned log, which `close` removes.
+    pub(crate) fn set_pinned_log(&mut self, log: Option<KernelLog>) {
         self.kernel_log = log;
     }
 
-    /// The end of an orderly life: nothing is acknowledged any more, and what was outlives the machine.
+    /// Shuts down cleanly: stops acknowledging, and makes all acknowledged ops durable.
     pub(crate) fn close(&mut self) -> Result<(), DriverError> {
         self.save_history(false);
         let Some(log) = self.kernel_log.take() else { return Ok(()) };

@@ -1,114 +1,113 @@
 //! Fills and invalidates the kernel read cache (L14).
 
-use crate::core::{Asked, Replica};
-use crate::machine::{Changes, StateMachine};
+use crate::core::{CacheFill, Replica};
+use crate::machine::{Invalidations, StateMachine};
 use electrode::Endpoint;
-use electrode::endpoint::Rests;
+use electrode::endpoint::Validity;
 
 /// The cache is cleared after this long without a read, because invalidation costs each write a little.
 const IDLE_NS: u64 = 10_000_000_000;
-/// How long a follower's kernel repeats a redirect to the leader.
-const REFERS_NS: u64 = 100_000_000;
+/// How long a follower's kernel serves a cached redirect to the leader.
+const REDIRECT_TTL_NS: u64 = 100_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct ReadCache {
     /// The end of the lease and the cluster time, at the last update.
     times: (u64, u64),
     /// A buffer for invalidations.
-    changes: Changes,
+    invalidations: Invalidations,
     /// The time of the last read.
-    asked_at: u64,
+    last_read_at: u64,
     /// Whether the entries are a leader's.
     leads: bool,
-    pub slept: Slept,
+    pub suspended: SuspendTime,
 }
 
 impl ReadCache {
     /// Applies invalidations, adds entries and extends the kernel's lease. It must run before any response leaves.
     pub fn update(&mut self, endpoint: &mut Endpoint, replica: &mut Replica<impl StateMachine>, now: u64) {
-        if let Some((Asked { by, message }, answer)) = replica.take_referral()
-            && let Some(mut answers) = endpoint.answers()
+        if let Some((CacheFill { by: client, message }, response)) = replica.take_redirect()
+            && let Some(mut cache) = endpoint.read_cache()
         {
-            answers.admit(by);
-            answers.keep(&message, &answer, Rests { on: 0, until: None });
-            answers.allow_until(now + REFERS_NS, self.slept.ns);
+            cache.admit(client);
+            cache.insert(&message, &response, Validity { on: 0, until: None });
+            cache.allow_until(now + REDIRECT_TTL_NS, self.suspended.ns);
         }
         if !replica.config().kernel_answers {
-            return replica.watch_changes(false);
+            return replica.track_invalidations(false);
         }
         let times = (replica.lease_until(), replica.applied_time_ms());
-        if times == self.times && !replica.has_news_for_kernel() {
+        if times == self.times && !replica.has_cache_updates() {
             return;
         }
         self.times = times;
-        let Some(mut answers) = endpoint.answers() else { return };
+        let Some(mut cache) = endpoint.read_cache() else { return };
         if !replica.is_leading() {
-            // What is told from now on may be told by somebody else, too.
+            // Another leader may accept writes from now on.
             if std::mem::take(&mut self.leads) {
-                answers.allow_until(0, 0);
-                answers.clear();
+                cache.allow_until(0, 0);
+                cache.clear();
             }
-            return replica.watch_changes(false);
+            return replica.track_invalidations(false);
         }
         self.leads = true;
-        if !answers.is_empty() {
-            replica.take_changes(&mut self.changes);
-            if self.changes.all || now > self.asked_at + IDLE_NS {
-                answers.clear();
+        if !cache.is_empty() {
+            replica.take_invalidations(&mut self.invalidations);
+            if self.invalidations.all || now > self.last_read_at + IDLE_NS {
+                cache.clear();
             }
-            self.changes.keys.sort_unstable();
-            self.changes.keys.dedup();
-            let before = answers.len();
+            self.invalidations.keys.sort_unstable();
+            self.invalidations.keys.dedup();
+            let before = cache.len();
             // A refreshed entry reveals the change, so the kernel must not serve the others until they are current too.
-            if !self.changes.keys.is_empty() && before > 1 {
-                answers.allow_until(0, 0);
+            if !self.invalidations.keys.is_empty() && before > 1 {
+                cache.allow_until(0, 0);
             }
-            for key in &self.changes.keys {
-                answers.changed(*key, &mut |question, answer| replica.repeat(question, answer));
+            for key in &self.invalidations.keys {
+                cache.invalidate(*key, &mut |query, response| replica.cacheable_response(query, response));
             }
-            replica.on_forgotten(now, before - answers.len());
+            replica.on_cache_invalidated(now, before - cache.len());
         }
-        for Asked { by, message } in replica.take_questions() {
-            self.asked_at = now;
-            answers.admit(by);
-            let mut answer = Vec::new();
-            let rests = replica.repeat(&message, &mut answer);
-            let is_crowded = rests.is_some_and(|rests| answers.keep(&message, &answer, rests));
-            if is_crowded && !replica.on_crowded() {
+        for CacheFill { by: client, message } in replica.take_cache_fills() {
+            self.last_read_at = now;
+            cache.admit(client);
+            let mut response = Vec::new();
+            let cache_key = replica.cacheable_response(&message, &mut response);
+            let is_full = cache_key.is_some_and(|cache_key| cache.insert(&message, &response, cache_key));
+            if is_full && !replica.on_cache_collision() {
                 break;
             }
         }
-        // What ends while the kernel may answer is left to the process.
-        if answers.end_sometime() {
-            answers.pass_time(replica.time_ms_at(replica.lease_until()));
+        // Removes the entries that would expire before the lease does.
+        if cache.has_expiring() {
+            cache.expire(replica.time_ms_at(replica.lease_until()));
         }
-        let is_empty = answers.is_empty();
-        replica.watch_changes(!is_empty);
-        answers.allow_until(if is_empty { 0 } else { replica.lease_until() }, self.slept.ns);
+        let is_empty = cache.is_empty();
+        replica.track_invalidations(!is_empty);
+        cache.allow_until(if is_empty { 0 } else { replica.lease_until() }, self.suspended.ns);
     }
 
     /// Tells the replica about cache hits, so that it renews its lease.
     pub fn poll_hits(&mut self, endpoint: &mut Endpoint, replica: &mut Replica<impl StateMachine>, now: u64) {
-        if replica.config().kernel_answers
-            && endpoint.answers().is_some_and(|mut answers| answers.were_given())
+        if replica.config().kernel_answers && endpoint.read_cache().is_some_and(|mut cache| cache.take_hit())
         {
-            self.asked_at = now;
-            replica.on_repeated();
+            self.last_read_at = now;
+            replica.on_cache_hit();
         }
     }
 }
 
-/// A clock that counts on while a machine sleeps runs ahead of one that does not by more than this only if it slept.
+/// The boot clock gains more than this on the monotonic clock only if the host was suspended.
 const JITTER_NS: u64 = 5_000_000;
 
-/// How long this machine has slept.
+/// The total time for which the host has been suspended.
 #[derive(Debug, Default)]
-pub(super) struct Slept {
+pub(super) struct SuspendTime {
     ns: u64,
 }
 
-impl Slept {
-    /// Whether it slept since the last look.
+impl SuspendTime {
+    /// Returns whether the host was suspended since the last call.
     pub fn has_grown(&mut self, ns: u64) -> bool {
         let grown = ns > self.ns + JITTER_NS;
         self.ns = if grown { ns } else { self.ns.min(ns) };
@@ -121,10 +120,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sleep_is_noticed_once() {
+    fn suspend_is_detected_once() {
         const MS: u64 = 1_000_000;
-        let mut slept = Slept::default();
-        let looks = [7000 * MS, 7003 * MS, 7000 * MS, 7004 * MS, 7200 * MS, 7200 * MS];
-        assert_eq!(looks.map(|ns| slept.has_grown(ns)), [true, false, false, false, true, false]);
+        let mut suspended = SuspendTime::default();
+        let readings = [7000 * MS, 7003 * MS, 7000 * MS, 7004 * MS, 7200 * MS, 7200 * MS];
+        assert_eq!(readings.map(|ns| suspended.has_grown(ns)), [true, false, false, false, true, false]);
     }
 }

@@ -14,7 +14,7 @@ impl<M: StateMachine> Driver<M> {
         authorized: bool,
     ) -> Result<(), DriverError> {
         let status = self.replica.on_recovery_request(request, authorized);
-        self.act()?;
+        self.execute_actions()?;
         Ok(self.endpoint.send_message(from, &status.encode())?)
     }
 
@@ -40,7 +40,7 @@ impl<M: StateMachine> Driver<M> {
             commit: replica.commit(),
             last_op_time_ms: replica.applied_time_ms(),
             fenced: 0,
-            removed: replica.places().removed().mask(),
+            removed: replica.addresses().removed().mask(),
             protocol_version: replica.protocol_version(),
         };
         Ok(self.endpoint.send_message(from, &response.encode())?)

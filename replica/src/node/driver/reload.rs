@@ -9,11 +9,11 @@ use super::Driver;
 use crate::client::queue::lock;
 use crate::config::group::Group;
 use crate::config::key_file::KeyIds;
-use crate::core::About;
-use crate::machine::{StateMachine, message_of};
+use crate::core::EventFields;
+use crate::machine::{StateMachine, panic_message};
 use crate::node::app_thread::AppThread;
 use crate::node::key_source::KeySource;
-use crate::node::opening::pace;
+use crate::node::opening::apply_timing;
 use crate::node::process::Reloads;
 use crate::node::settings::{ReloadError, ReloadHook, SettingsSource};
 
@@ -51,7 +51,7 @@ impl Reloader {
     }
 
     pub fn key_ids(&self) -> Option<KeyIds> {
-        self.keys.as_ref().map(|keys| keys.held().clone())
+        self.keys.as_ref().map(|keys| keys.key_ids().clone())
     }
 
     pub fn status(&self, now: u64) -> Option<Reloads> {
@@ -83,13 +83,13 @@ impl Reloader {
 
 impl<M: StateMachine> Driver<M> {
     /// Sets the source from which the keys are reloaded.
-    pub fn renew_from(&mut self, keys: Option<KeySource>) {
+    pub fn set_key_source(&mut self, keys: Option<KeySource>) {
         self.reloader.keys = keys;
     }
 
     /// Sets the source from which the settings are reloaded, and starts to track its host names.
-    pub fn follow_settings(&mut self, settings: SettingsSource) {
-        if let Err(error) = settings.begin() {
+    pub fn set_settings_source(&mut self, settings: SettingsSource) {
+        if let Err(error) = settings.start_resolver() {
             self.warn(&format!("cannot watch the host names in cluster.toml for address changes: {error}"));
         }
         self.reloader.settings = Some(Box::new(settings));
@@ -99,23 +99,24 @@ impl<M: StateMachine> Driver<M> {
         let is_free = !self.poll_hook();
         // One signal may request both files. Checking in this order keeps them in one reload.
         let is_requested =
-            is_free && self.reloader.settings.as_ref().is_some_and(|settings| settings.is_asked());
+            is_free && self.reloader.settings.as_ref().is_some_and(|settings| settings.take_request());
         if let Some((result, report)) =
             self.reloader.keys.as_mut().filter(|_| is_free).and_then(|keys| keys.poll(&mut self.endpoint))
         {
-            self.replica.set_kernel_reads(self.endpoint.answers().is_some());
+            self.replica.set_kernel_reads(self.endpoint.read_cache().is_some());
             self.report_reload(result.is_ok(), &report);
             self.reloader.keys_result = Some((result, report));
         }
         let Some(mut settings) = self.reloader.settings.take() else { return };
-        let (me, locate) = (self.replica.config().me, &mut |listed| self.locate(listed));
+        let (me, set_addresses) =
+            (self.replica.config().me, &mut |configured| self.set_addresses(configured));
         if !is_requested {
-            match settings.follow_hosts(me, locate) {
+            match settings.apply_dns_changes(me, set_addresses) {
                 Ok(moved) if moved.is_empty() => {}
-                Ok(moved) => self.inbox.events.say(About::default(), &moved.join(", ")),
+                Ok(moved) => self.inbox.events.info(EventFields::default(), &moved.join(", ")),
                 Err(error) => self.warn(&error.to_string()),
             }
-        } else if let Some(result) = settings.renew(me, locate).transpose() {
+        } else if let Some(result) = settings.reload(me, set_addresses).transpose() {
             self.finish_reload(&settings.current, result);
         }
         self.reloader.settings = Some(settings);
@@ -126,7 +127,7 @@ impl<M: StateMachine> Driver<M> {
             let busy_poll = Duration::from_micros(group.timeouts.busy_poll_us);
             self.endpoint.set_busy_poll(busy_poll);
             self.inbox.local.iter().for_each(|local| local.transport.set_busy_poll(busy_poll));
-            self.replica.set_pace(|config| pace(config, group));
+            self.replica.update_config(|config| apply_timing(config, group));
             group.state_bytes_max.into_iter().for_each(|bytes| self.replica.set_state_bytes_max(bytes));
         }
         let line = match &result {
@@ -152,7 +153,7 @@ impl<M: StateMachine> Driver<M> {
         let Some((thread, ..)) = &mut self.reloader.running_hook else { return false };
         let Some(outcome) = thread.join_within(Duration::ZERO) else { return true };
         let warning = outcome
-            .unwrap_or_else(|panic| Some(format!("the reload hook panicked: {}", message_of(&*panic))));
+            .unwrap_or_else(|panic| Some(format!("the reload hook panicked: {}", panic_message(&*panic))));
         if let Some((_, report, waiters)) = self.reloader.running_hook.take() {
             self.publish_reload(report, waiters, warning);
         }
@@ -172,8 +173,8 @@ impl<M: StateMachine> Driver<M> {
     /// Repeated warnings are not suppressed, because each follows a request.
     fn report_reload(&mut self, is_ok: bool, report: &str) {
         match is_ok {
-            true => self.inbox.events.say(About::default(), report),
-            false => self.inbox.events.warn_always(About::default(), report),
+            true => self.inbox.events.info(EventFields::default(), report),
+            false => self.inbox.events.warn_always(EventFields::default(), report),
         }
     }
 }

@@ -1,8 +1,9 @@
 //! The run loop.
 //!
 //! Waking the driver's thread, and being woken by it, takes longer than a round over the fast path. So while a leader's thread is
-//! parked, a thread that [rings](crate::node::local::LocalTransport::ring) the local transport runs the driver inline. It holds the
-//! driver only for that turn, so a busy client thread delays neither timers nor packets.
+//! parked, a thread that [rings the doorbell](crate::node::local::LocalTransport::ring) of the local
+//! transport runs the driver inline. It holds the driver only for that turn, so a busy client thread delays
+//! neither timers nor packets.
 
 use std::borrow::BorrowMut;
 use std::os::fd::OwnedFd;
@@ -13,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::handover::{POLL_INTERVAL, Shutdown};
+use super::leadership_transfer::{POLL_INTERVAL, Shutdown};
 use super::work::{Host, Work};
 use super::{Driver, DriverError, io_error, step};
 use crate::client::queue::lock;
@@ -108,7 +109,7 @@ fn run_loop<M: StateMachine>(
     control: &mut dyn FnMut(&mut Driver<M>) -> Option<Duration>,
 ) -> Result<(), Option<DriverError>> {
     let (driver, mut rung_at) = (holder.driver(), None);
-    driver.replica.lend_jobs(true);
+    driver.replica.enable_external_jobs(true);
     // A copy of the endpoint's descriptor, if the driver may run inline.
     let readiness = driver.inbox.local.as_ref().map(|_| driver.endpoint.fd().try_clone_to_owned());
     let readiness = readiness.transpose().map_err(io_error("dup"))?;
@@ -125,7 +126,7 @@ fn run_loop<M: StateMachine>(
         }
         let Some(sleep_max) = control(driver) else { return Ok(()) };
         driver.poll_reload();
-        let Some((timeout, patience)) = step(&mut holder)? else { continue };
+        let Some((timeout, wake_policy)) = step(&mut holder)? else { continue };
         let driver = holder.driver();
         let (timeout, local) = (timeout.min(sleep_max), &mut driver.inbox.local);
         if local.as_ref().is_some_and(|local| local.transport.was_rung()) {
@@ -139,7 +140,7 @@ fn run_loop<M: StateMachine>(
                 && holder
                     .driver()
                     .endpoint
-                    .prepare_to_sleep(busy_poll, patience)
+                    .prepare_to_sleep(busy_poll, wake_policy)
                     .map_err(DriverError::from)?
             {
                 holder.guard = None;
@@ -148,7 +149,7 @@ fn run_loop<M: StateMachine>(
         } else {
             // No thread has asked for the driver yet, so it need not be released.
             if is_idle {
-                driver.endpoint.wait(timeout, patience).map_err(DriverError::from)?;
+                driver.endpoint.wait(timeout, wake_policy).map_err(DriverError::from)?;
             }
             driver.unpark();
         }
@@ -182,7 +183,9 @@ impl<M: StateMachine> Driver<M> {
         let shared = Arc::new(Shared::new(self));
         if let Some(transport) = transport {
             let shared = Arc::clone(&shared);
-            transport.lend(move || shared.slot.try_lock().is_ok_and(|mut slot| inline_turn(&mut slot)));
+            transport.set_inline_runner(move || {
+                shared.slot.try_lock().is_ok_and(|mut slot| inline_turn(&mut slot))
+            });
         }
         shared
     }
@@ -194,9 +197,9 @@ impl<M: StateMachine> Driver<M> {
             }
             self.endpoint.disarm();
             let sleep = if step == 0 { self.local_step()? } else { self.step()? };
-            let Some((timeout, patience)) = sleep else { continue };
+            let Some((timeout, wake_policy)) = sleep else { continue };
             let busy_poll = if self.endpoint.rounds_in_flight() > 0 { timeout } else { Duration::ZERO };
-            if self.endpoint.prepare_to_sleep(busy_poll, patience)? {
+            if self.endpoint.prepare_to_sleep(busy_poll, wake_policy)? {
                 return Ok(parked_until <= Instant::now() + timeout + CLOCK_SLACK);
             }
         }
@@ -226,12 +229,12 @@ impl<M: StateMachine> Driver<M> {
         is_drained: impl Fn() -> bool,
         abort: &AtomicBool,
     ) -> Result<(), DriverError> {
-        let since = Instant::now();
-        self.run_until(abort, POLL_INTERVAL, |_| is_drained() || since.elapsed() >= DRAIN_TIMEOUT)
+        let start = Instant::now();
+        self.run_until(abort, POLL_INTERVAL, |_| is_drained() || start.elapsed() >= DRAIN_TIMEOUT)
     }
 
     /// Transfers leadership, unless `abort` is set, and closes the log.
-    pub fn depart(&mut self, abort: &AtomicBool) -> Result<(), DriverError> {
+    pub fn shut_down(&mut self, abort: &AtomicBool) -> Result<(), DriverError> {
         let mut shutdown = Shutdown::new(self);
         self.run_until(abort, POLL_INTERVAL, |driver| shutdown.poll(driver))?;
         self.close()

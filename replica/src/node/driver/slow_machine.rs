@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use electrode::Patience;
+use electrode::WakePolicy;
 
 use super::work::{Host, Work};
 use super::{Driver, DriverError, step};
@@ -41,16 +41,16 @@ impl<M: StateMachine> Driver<M> {
         &mut self,
         calls: u32,
         job_ns: u64,
-    ) -> Result<Option<(Duration, Patience)>, DriverError> {
-        self.replica.lend_jobs(false);
+    ) -> Result<Option<(Duration, WakePolicy)>, DriverError> {
+        self.replica.enable_external_jobs(false);
         let now = self.endpoint.now_ns();
         if let Some((work, _)) = self.running.take_if(|(_, end)| now >= *end) {
             self.finish_work(work);
-            self.act()?;
+            self.execute_actions()?;
         }
         let sleep = step(&mut SlowHost { driver: self, calls, job_ns })?;
         let until_end =
             self.running.as_ref().map_or(Duration::MAX, |(_, end)| Duration::from_nanos(end - now));
-        Ok(sleep.map(|(timeout, patience)| (timeout.min(until_end), patience)))
+        Ok(sleep.map(|(timeout, wake_policy)| (timeout.min(until_end), wake_policy)))
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::run::{Outcome, Shared, sleep};
 use super::{Driver, DriverError, io_error};
-use crate::client::queue::belong_to;
+use crate::client::queue::set_owner_thread;
 use crate::machine::StateMachine;
 use crate::node::app_thread::AppThread;
 
@@ -29,22 +29,22 @@ pub(crate) struct Ended<M> {
 }
 
 impl<M: StateMachine> Driver<M> {
-    /// Runs the loop on a new thread, with this one as its standby, which calls `gives_up` often. If that returns true, this returns
+    /// Runs the loop on a new thread, with this one as its standby, which calls `should_abandon` often. If that returns true, this returns
     /// `None`, and the driver is released whenever the loop ends.
     pub(crate) fn run_with_standby(
         self,
         control: impl Fn(&mut Self) -> Option<Duration> + Clone + Send + 'static,
-        gives_up: &mut dyn FnMut() -> bool,
+        should_abandon: &mut dyn FnMut() -> bool,
     ) -> Option<Ended<M>> {
         let config = self.replica.config();
         let name = format!("electrode-node-{}", config.me);
         let interval = Duration::from_nanos(config.heartbeat_ns / 2).clamp(POLL_INTERVAL, CHECK_INTERVAL_MAX);
         let (readiness, standby) = (self.endpoint.fd().try_clone_to_owned(), std::thread::current().id());
         let shared = self.share();
-        let (its_shared, mut its_control) = (Arc::clone(&shared), control.clone());
+        let (loop_shared, mut loop_control) = (Arc::clone(&shared), control.clone());
         let run = move || {
-            belong_to(standby);
-            its_shared.run(&mut its_control)
+            set_owner_thread(standby);
+            loop_shared.run(&mut loop_control)
         };
         let (readiness, mut thread) = match readiness.and_then(|fd| Ok((fd, AppThread::spawn(name, run)?))) {
             Ok(started) => started,
@@ -53,12 +53,12 @@ impl<M: StateMachine> Driver<M> {
                 return Some(Ended { driver: shared.take(), outcome, thread: None });
             }
         };
-        let mut seen = 0;
+        let mut last_job = 0;
         let (driver, outcome) = loop {
             if let Some(outcome) = thread.join_within(interval) {
                 break (shared.take(), outcome);
             }
-            if gives_up() {
+            if should_abandon() {
                 let release = move || {
                     thread.join_within(Duration::MAX);
                     shared.take().release(())
@@ -67,10 +67,10 @@ impl<M: StateMachine> Driver<M> {
                 return None;
             }
             let job = shared.running_job.load(Ordering::Relaxed);
-            if std::mem::replace(&mut seen, job) == job
+            if std::mem::replace(&mut last_job, job) == job
                 && job != 0
-                && let Some(ended) = stand_in(&shared, job, &readiness, &mut |driver| {
-                    gives_up();
+                && let Some(ended) = drive_during_job(&shared, job, &readiness, &mut |driver| {
+                    should_abandon();
                     control(driver)
                 })
             {
@@ -98,7 +98,7 @@ impl<M: StateMachine> Driver<M> {
 }
 
 /// Drives until `job` ends. Returns the driver if the loop ends first.
-fn stand_in<M: StateMachine>(
+fn drive_during_job<M: StateMachine>(
     shared: &Shared<Driver<M>>,
     job: u64,
     readiness: &OwnedFd,

@@ -4,14 +4,14 @@ use electrode::Endpoint;
 use electrode::types::OpNumber;
 
 use crate::core::Replica;
-use crate::core::stages::Times;
+use crate::core::stages::Histogram;
 use crate::machine::StateMachine;
 
 #[derive(Debug, Default)]
 pub(super) struct StepTimer {
     pub start_ns: u64,
-    pub sent: Times,
-    pub applied: Times,
+    pub sent: Histogram,
+    pub applied: Histogram,
     applied_op: OpNumber,
 }
 
@@ -24,10 +24,10 @@ impl StepTimer {
         }
         let elapsed = endpoint.now_ns().saturating_sub(self.start_ns);
         if has_sent {
-            self.sent.note(elapsed);
+            self.sent.record(elapsed);
         }
         if has_applied {
-            self.applied.note(elapsed);
+            self.applied.record(elapsed);
         }
     }
 }

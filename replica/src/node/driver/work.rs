@@ -3,7 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{Duration, Instant};
 
-use electrode::courtesy::Courtesy;
+use electrode::cpu_yield::CpuYield;
 use electrode::types::OpNumber;
 
 use super::{Driver, DriverError};
@@ -54,12 +54,12 @@ pub(super) fn work_and_send<M: StateMachine, H: Host<M>>(host: &mut H) -> Result
     let driver = host.driver();
     if driver.waits_for_syncs() && driver.has_work() {
         // The disks and the other members work while this thread applies.
-        driver.act()?;
+        driver.execute_actions()?;
         driver.send()?;
     }
     for _ in 0..JOBS_MAX {
         let (was_slow, driver) = (run_work(host)?, host.driver());
-        driver.act()?;
+        driver.execute_actions()?;
         if was_slow || !driver.has_work() {
             break;
         }
@@ -74,8 +74,8 @@ pub(super) struct Work<M> {
     is_loaded: bool,
     started_ns: u64,
     slice: Duration,
-    /// Nobody waits for a follower whose kernel acknowledges, so it offers the CPU to other threads.
-    courtesy: Option<Courtesy>,
+    /// A follower whose kernel acknowledges is off the critical path, so it yields the CPU.
+    cpu_yield: Option<CpuYield>,
     outcome: std::thread::Result<()>,
 }
 
@@ -83,15 +83,15 @@ impl<M: StateMachine> Work<M> {
     /// Makes at least one call.
     #[inline(never)]
     pub fn run_slice(&mut self, is_overdue: &dyn Fn() -> bool) {
-        let Self { job, tasks, is_loaded, courtesy, slice, .. } = self;
-        let (mut calls, mut is_over, start) = (0u32, false, Instant::now());
+        let Self { job, tasks, is_loaded, cpu_yield, slice, .. } = self;
+        let (mut calls, mut is_expired, start) = (0u32, false, Instant::now());
         let mut may_continue = || {
             if calls == 1 || (calls > 0 && calls.is_multiple_of(CALLS_PER_CHECK)) {
-                courtesy.iter_mut().for_each(Courtesy::after_step);
-                is_over = start.elapsed() >= *slice;
+                cpu_yield.iter_mut().for_each(CpuYield::after_step);
+                is_expired = start.elapsed() >= *slice;
             }
             calls += 1;
-            calls == 1 || !(is_over || is_overdue())
+            calls == 1 || !(is_expired || is_overdue())
         };
         self.outcome = catch_unwind(AssertUnwindSafe(|| {
             if tasks.is_empty() {
@@ -111,11 +111,11 @@ impl<M: StateMachine> Work<M> {
 pub(crate) struct Tasks {
     new: Vec<(Task, MachineCall)>,
     waiting: Vec<(Task, MachineCall)>,
-    /// The applied op that the waiting ones have seen, and whether the state was loaded.
+    /// The applied op that the waiting tasks last saw, and whether the state was loaded.
     seen: (OpNumber, bool),
     /// Tasks added since then. Cancelled ones end when they are polled, so an idle state needs a poll now and then too.
     added: usize,
-    /// Tasks and jobs take turns.
+    /// Whether the last work was tasks. Tasks and jobs alternate.
     ran_last: bool,
 }
 
@@ -141,7 +141,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn waits_for_syncs(&self) -> bool {
-        self.replica.config().durable && !self.endpoint.keeps_log()
+        self.replica.config().durable && !self.endpoint.is_log_pinned()
     }
 
     fn local_progress(&self) -> (OpNumber, bool) {
@@ -167,9 +167,9 @@ impl<M: StateMachine> Driver<M> {
             tasks = self.tasks.take_due(progress);
         }
         let kernel_acks = self.endpoint.logs_in_kernel() && !self.waits_for_syncs();
-        let courtesy = (kernel_acks && !self.replica.is_leading()).then(Courtesy::default);
-        let slice = if self.replica.is_led() { SLICE } else { VIEW_CHANGE_SLICE };
-        Some(Work { job, tasks, is_loaded: progress.1, started_ns, slice, courtesy, outcome: Ok(()) })
+        let cpu_yield = (kernel_acks && !self.replica.is_leading()).then(CpuYield::default);
+        let slice = if self.replica.is_normal() { SLICE } else { VIEW_CHANGE_SLICE };
+        Some(Work { job, tasks, is_loaded: progress.1, started_ns, slice, cpu_yield, outcome: Ok(()) })
     }
 
     /// Returns whether the work has used up its slice. Resumes a panic of the application.
@@ -179,13 +179,13 @@ impl<M: StateMachine> Driver<M> {
         if was_slow {
             self.read_clocks();
         }
-        self.offers += work.courtesy.map_or(0, |courtesy| courtesy.offers());
+        self.cpu_yields += work.cpu_yield.map_or(0, |cpu_yield| cpu_yield.yields());
         self.tasks.waiting.append(&mut work.tasks);
         self.replica.finish_job(now, work.job);
         work.outcome.unwrap_or_else(|panic| resume_unwind(panic));
         // The invalidations are part of the state, which the next job takes away (L14).
         self.read_cache.update(&mut self.endpoint, &mut self.replica, now);
-        self.read();
+        self.serve_reads();
         was_slow
     }
 }

@@ -26,7 +26,7 @@ pub(super) struct ProgressCheck {
 }
 
 impl ProgressCheck {
-    /// What the next round asks of the leader.
+    /// Returns the next round's query for the leader.
     pub fn query(&self) -> ProgressQuery {
         match self.target {
             Some(target) if target.set_at.elapsed() < TARGET_LIFETIME => ProgressQuery::Report,

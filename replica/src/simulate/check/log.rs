@@ -1,29 +1,29 @@
-//! C1 to C8 and C11: logs, acks, votes, commits.
+//! Checks logs, acks and commits (C1 to C8, C11).
 
 use electrode::model::Kernel;
 use electrode::simulation::Opening;
 use electrode::types::{OpNumber, View};
 use electrode::words::GateState;
 
-use super::witness::values;
-use super::{Checked, Checker, Committed, Order, Promise, Violation};
+use super::observed::batch_ops;
+use super::{Ack, Checked, Checker, Committed, LeaderLog, Violation};
 use crate::config::Durability;
 use crate::core::log::LogEntry;
 
 impl Checker {
-    /// Value of an op that is in a log for the first time.
-    fn learn(&mut self, payload: &[u8]) -> Vec<u64> {
-        let known: Vec<_> = values(payload).collect();
+    /// Records the ops of a batch and returns their hashes.
+    fn record_batch(&mut self, payload: &[u8]) -> Vec<u64> {
+        let known: Vec<_> = batch_ops(payload).collect();
         let hashes = known.iter().map(|entry| entry.value).collect();
         for entry in known {
-            self.learn_voters(&entry);
+            self.record_voter_change(&entry);
             self.contents.entry(entry.value).or_insert(entry);
         }
         hashes
     }
 
-    /// A follower is handed a batch: it goes into its log.
-    pub(in super::super) fn logged(
+    /// Checks a batch that a follower appends to its log.
+    pub(in super::super) fn on_logged(
         &mut self,
         node: usize,
         first: OpNumber,
@@ -31,57 +31,58 @@ impl Checker {
         payload: &[u8],
         gate: GateState,
     ) -> Checked {
-        let hashes = self.learn(payload);
-        let witness = &mut self.witnesses[node];
-        let bad = |what: String| Err(Violation::new("C6", node, what));
-        if first.0 != witness.log.len() as u64 + 1 || hashes.len() as u64 != last.0 + 1 - first.0 {
+        let hashes = self.record_batch(payload);
+        let replica = &mut self.replicas[node];
+        let bad = |detail: String| Err(Violation::new("C6", node, detail));
+        if first.0 != replica.log.len() as u64 + 1 || hashes.len() as u64 != last.0 + 1 - first.0 {
             return bad(format!(
                 "ops {first}..={last} ({} values) are handed over to a log that ends at op {}",
                 hashes.len(),
-                witness.log.len()
+                replica.log.len()
             ));
         }
-        // U8: what did not come from the kernel's log was appended by user space.
-        if last > witness.from_kernel && gate != GateState::Frozen {
+        // U8: user space appends only while the gate is frozen.
+        if last > replica.from_kernel && gate != GateState::Frozen {
             return bad(format!("user space appends ops {first}..={last} while the kernel may"));
         }
-        witness.log.extend(hashes);
+        replica.log.extend(hashes);
         Ok(())
     }
 
-    /// A drain returned everything up to `op`.
-    pub(in super::super) fn drained(&mut self, node: usize, op: OpNumber) {
-        let witness = &mut self.witnesses[node];
-        witness.drained = witness.drained.max(op);
-        witness.from_kernel = op;
+    /// Records that the kernel log was drained up to `op`.
+    pub(in super::super) fn on_drained(&mut self, node: usize, op: OpNumber) {
+        let replica = &mut self.replicas[node];
+        replica.drained = replica.drained.max(op);
+        replica.from_kernel = op;
     }
 
-    /// A leader orders a batch.
-    pub(in super::super) fn prepared(&mut self, node: usize, first: OpNumber, payload: &[u8]) -> Checked {
-        let hashes = self.learn(payload);
-        let witness = &mut self.witnesses[node];
-        let view = witness.view;
-        if !witness.leads || first.0 != witness.log.len() as u64 + 1 {
+    /// Checks a batch that a leader prepares.
+    pub(in super::super) fn on_prepare(&mut self, node: usize, first: OpNumber, payload: &[u8]) -> Checked {
+        let hashes = self.record_batch(payload);
+        let replica = &mut self.replicas[node];
+        let view = replica.view;
+        if !replica.leads || first.0 != replica.log.len() as u64 + 1 {
             return Err(Violation::new(
                 "C6",
                 node,
-                format!("prepares op {first}, its log ends at op {}", witness.log.len()),
+                format!("prepares op {first}, its log ends at op {}", replica.log.len()),
             ));
         }
-        witness.log.extend(&hashes);
-        let order = self.orders.get_mut(&view).expect("made at the opening");
-        if (order.leader, order.life) != (node, witness.life) {
-            let Order { leader, life, .. } = order;
-            let what =
-                format!("orders op {first} in view {view}, which replica {leader} (life {life}) leads");
-            return Err(Violation::new("C5", node, what));
+        replica.log.extend(&hashes);
+        let leader_log = self.leader_logs.get_mut(&view).expect("created when the leader opened its gate");
+        if (leader_log.leader, leader_log.incarnation) != (node, replica.incarnation) {
+            let LeaderLog { leader, incarnation, .. } = leader_log;
+            let detail = format!(
+                "orders op {first} in view {view}, which replica {leader} (incarnation {incarnation}) leads"
+            );
+            return Err(Violation::new("C5", node, detail));
         }
-        order.values.extend(hashes);
+        leader_log.values.extend(hashes);
         Ok(())
     }
 
-    /// Another log takes the place of what was behind `keep`.
-    pub(in super::super) fn installs(
+    /// Checks the replacement of the log after `keep`.
+    pub(in super::super) fn on_install_log(
         &mut self,
         node: usize,
         keep: OpNumber,
@@ -90,15 +91,15 @@ impl Checker {
     ) -> Checked {
         self.coverage.installs += 1;
         self.coverage.snapshots += u64::from(snapshot.is_some());
-        let mut log = self.witnesses[node].log.clone();
+        let mut log = self.replicas[node].log.clone();
         match snapshot {
             // A snapshot holds committed ops only.
             Some(op) => match self.committed.get(..op.0 as usize) {
                 Some(committed) => log = committed.iter().map(|op| op.value).collect(),
                 None => {
-                    let what =
+                    let detail =
                         format!("installs a snapshot of op {op}; {} are committed", self.committed.len());
-                    return Err(Violation::new("C1", node, what));
+                    return Err(Violation::new("C1", node, detail));
                 }
             },
             None => log.truncate(keep.0 as usize),
@@ -106,181 +107,183 @@ impl Checker {
         let kept = snapshot.unwrap_or(keep);
         for entry in entries {
             if entry.first.0 != log.len() as u64 + 1 {
-                let what = format!("installs op {} behind op {}", entry.first, log.len());
-                return Err(Violation::new("C6", node, what));
+                let detail = format!("installs op {} behind op {}", entry.first, log.len());
+                return Err(Violation::new("C6", node, detail));
             }
-            log.extend(self.learn(&entry.payload));
+            log.extend(self.record_batch(&entry.payload));
         }
-        let witness = &mut self.witnesses[node];
-        let committed = &self.committed[..witness.commit.0 as usize];
+        let replica = &mut self.replicas[node];
+        let committed = &self.committed[..replica.commit.0 as usize];
         if log.len() < committed.len() || log.iter().zip(committed).any(|(new, old)| *new != old.value) {
-            let what = format!("installs a log of {} ops without committed ops", log.len());
-            return Err(Violation::new("C1", node, what));
+            let detail = format!("installs a log of {} ops without committed ops", log.len());
+            return Err(Violation::new("C1", node, detail));
         }
         if snapshot.is_none() {
-            witness.verified.1 = witness.verified.1.min(kept);
+            replica.verified.1 = replica.verified.1.min(kept);
         } else {
-            witness.verified.1 = OpNumber(0);
+            replica.verified.1 = OpNumber(0);
         }
-        witness.log = log;
+        replica.log = log;
         Ok(())
     }
 
-    /// The library opens the gate for the kernel.
-    pub(in super::super) fn opening(&mut self, node: usize, opening: &Opening) -> Checked {
-        let witness = &mut self.witnesses[node];
-        let (promised, drained) = (witness.promised_by_kernel, witness.drained);
-        (witness.promised_by_kernel, witness.drained) = (OpNumber(0), OpNumber(0));
+    /// C8: before a new epoch starts, the drain has returned every op that the kernel acknowledged.
+    pub(in super::super) fn on_open_epoch(&mut self, node: usize, opening: &Opening) -> Checked {
+        let replica = &mut self.replicas[node];
+        let (promised, drained) = (replica.acked_by_kernel, replica.drained);
+        (replica.acked_by_kernel, replica.drained) = (OpNumber(0), OpNumber(0));
         if promised > drained {
-            let what = format!(
+            let detail = format!(
                 "the drain before epoch {} returned ops up to {drained}, op {promised} was acknowledged",
                 opening.epoch
             );
-            return Err(Violation::new("C8", node, what));
+            return Err(Violation::new("C8", node, detail));
         }
         Ok(())
     }
 
-    /// C2: an ack is promised.
-    pub(in super::super) fn promised(&mut self, node: usize, promise: Promise, kernel: &Kernel) -> Checked {
-        let Promise { view, op } = promise;
-        let Some(order) = self.orders.get(&view) else {
-            let what = format!("acknowledges op {op} in view {view}, which nobody leads");
-            return Err(Violation::new("C2", node, what));
+    /// C2: a replica acknowledges only ops that match the leader's log.
+    pub(in super::super) fn check_ack(&mut self, node: usize, ack: Ack, kernel: &Kernel) -> Checked {
+        let Ack { view, op } = ack;
+        let Some(leader_log) = self.leader_logs.get(&view) else {
+            let detail = format!("acknowledges op {op} in view {view}, which nobody leads");
+            return Err(Violation::new("C2", node, detail));
         };
-        let witness = &mut self.witnesses[node];
-        if let Some((voted, last)) = witness.voted
+        let replica = &mut self.replicas[node];
+        if let Some((voted, last)) = replica.voted
             && view < voted
             && op > last
         {
-            let what = format!(
+            let detail = format!(
                 "acknowledges op {op} in view {view} after a vote for view {voted} with ops up to {last}"
             );
-            return Err(Violation::new("C3", node, what));
+            return Err(Violation::new("C3", node, detail));
         }
-        let from = if witness.verified.0 == view { witness.verified.1.0 } else { 0 };
+        let from = if replica.verified.0 == view { replica.verified.1.0 } else { 0 };
         for at in (from + 1..=op.0).map(OpNumber) {
-            let ordered = order.values.get(at.0 as usize - 1).copied();
-            let held = witness.value(at, kernel);
+            let ordered = leader_log.values.get(at.0 as usize - 1).copied();
+            let held = replica.value(at, kernel);
             if ordered.is_none() || held != ordered {
-                let what = format!(
+                let detail = format!(
                     "acknowledges op {op} in view {view}, but for op {at} it holds {held:x?}, and the leader \
                      ordered {ordered:x?}"
                 );
-                return Err(Violation::new("C2", node, what));
+                return Err(Violation::new("C2", node, detail));
             }
         }
         if op.0 > from {
-            witness.verified = (view, op);
+            replica.verified = (view, op);
         }
-        witness.promised = witness.promised.max((view, op));
-        if op.0 > witness.log.len() as u64 {
-            witness.promised_by_kernel = witness.promised_by_kernel.max(op);
+        replica.acked = replica.acked.max((view, op));
+        if op.0 > replica.log.len() as u64 {
+            replica.acked_by_kernel = replica.acked_by_kernel.max(op);
         }
         Ok(())
     }
 
-    /// An ack leaves. What it says was checked; `durable` is what the disk holds, where that is promised.
-    pub(in super::super) fn acked(
+    /// Records a sent ack whose content has been checked. `durable` is the last synced op, if acks must wait for the disk.
+    pub(in super::super) fn on_ack_sent(
         &mut self,
         node: usize,
-        promise: Promise,
+        ack: Ack,
         durable: Option<OpNumber>,
     ) -> Checked {
         let members = self.members;
-        if durable.is_some_and(|durable| promise.op > durable) {
-            let what = format!("acknowledges op {}, its disk holds {durable:?}", promise.op);
-            return Err(Violation::new("C11", node, what));
+        if durable.is_some_and(|durable| ack.op > durable) {
+            let detail = format!("acknowledges op {}, its disk holds {durable:?}", ack.op);
+            return Err(Violation::new("C11", node, detail));
         }
-        let acks = self.acks.entry(promise.view).or_insert_with(|| vec![OpNumber(0); members]);
-        acks[node] = acks[node].max(promise.op);
+        let acks = self.acks.entry(ack.view).or_insert_with(|| vec![OpNumber(0); members]);
+        acks[node] = acks[node].max(ack.op);
         Ok(())
     }
 
-    /// Members other than `node` that acknowledged `op` in `view` and vote by its log, and how many vote.
-    fn others(&self, node: usize, view: View, op: OpNumber) -> (usize, usize) {
+    /// Returns how many other voters acknowledged `op` in `view`, and the number of voters according to the log of `node`.
+    fn count_peer_acks(&self, node: usize, view: View, op: OpNumber) -> (usize, usize) {
         let (acks, voters) = (self.acks.get(&view), self.voters_at(node, op));
-        (self.others_of(voters, node, |member| acks.is_some_and(|acks| acks[member] >= op)), voters.len())
+        (
+            self.count_other_voters(voters, node, |member| acks.is_some_and(|acks| acks[member] >= op)),
+            voters.len(),
+        )
     }
 
-    /// C4: the library tells a leader that ops up to `op` have their quorum.
-    pub(in super::super) fn has_quorum(&mut self, node: usize, op: OpNumber) -> Checked {
-        let view = self.witnesses[node].view;
-        let (others, voters) = self.others(node, view, op);
+    /// C4: checks the endpoint's report that the ops up to `op` have a quorum.
+    pub(in super::super) fn on_quorum(&mut self, node: usize, op: OpNumber) -> Checked {
+        let view = self.replicas[node].view;
+        let (others, voters) = self.count_peer_acks(node, view, op);
         if 2 * (others + 1) <= voters {
             let acks = self.acks.get(&view);
-            let what =
+            let detail =
                 format!("op {op} has its quorum in view {view} with {others} acks of others: {acks:?}");
-            return Err(Violation::new("C4", node, what));
+            return Err(Violation::new("C4", node, detail));
         }
-        // A leader whose disk is full may not come to show that it knows.
-        if self.durability == Durability::Memory { self.committed(node, op) } else { Ok(()) }
+        // A leader with a full disk may never announce this commit.
+        if self.durability == Durability::Memory { self.record_commit(node, op) } else { Ok(()) }
     }
 
-    /// Whether a replica led when it opened its gate last, though it may have left since.
+    /// Returns whether a replica last opened its gate as the leader. It may have stepped down since.
     pub(in super::super) fn has_led(&self, node: usize) -> bool {
-        self.witnesses[node].leads
+        self.replicas[node].leads
     }
 
-    /// C4, C1: a replica takes everything up to `op` for committed. `leads`: it leads, and this is on its disk.
-    pub(in super::super) fn commits(
+    /// C4, C1: checks a new commit number. `leader_durable` is the last synced op if the replica is the leader.
+    pub(in super::super) fn on_commit(
         &mut self,
         node: usize,
         op: OpNumber,
-        leads: Option<OpNumber>,
+        leader_durable: Option<OpNumber>,
     ) -> Checked {
         if op.0 as usize > self.committed.len() {
-            let view = self.witnesses[node].view;
-            let Some(durable) = leads else {
-                let what =
+            let view = self.replicas[node].view;
+            let Some(durable) = leader_durable else {
+                let detail =
                     format!("takes op {op} for committed, the group committed {}", self.committed.len());
-                return Err(Violation::new("C4", node, what));
+                return Err(Violation::new("C4", node, detail));
             };
             let own = self.durability == Durability::Memory || durable >= op;
-            let (others, voters) = self.others(node, view, op);
+            let (others, voters) = self.count_peer_acks(node, view, op);
             if 2 * (others + usize::from(own)) <= voters {
-                let what =
+                let detail =
                     format!("commits op {op} in view {view} with {others} acks of others, own vote: {own}");
-                return Err(Violation::new("C4", node, what));
+                return Err(Violation::new("C4", node, detail));
             }
         }
-        self.committed(node, op)
+        self.record_commit(node, op)
     }
 
-    /// C1: a replica takes ops up to `op` for committed.
-    fn committed(&mut self, node: usize, op: OpNumber) -> Checked {
-        let witness = &mut self.witnesses[node];
-        let from = witness.commit.0;
-        if op.0 as usize > witness.log.len() {
-            let what = format!("commits op {op}, its log ends at op {}", witness.log.len());
-            return Err(Violation::new("C1", node, what));
+    /// C1: all replicas commit the same value for each op.
+    fn record_commit(&mut self, node: usize, op: OpNumber) -> Checked {
+        let replica = &mut self.replicas[node];
+        let from = replica.commit.0;
+        if op.0 as usize > replica.log.len() {
+            let detail = format!("commits op {op}, its log ends at op {}", replica.log.len());
+            return Err(Violation::new("C1", node, detail));
         }
         for at in from as usize..op.0 as usize {
-            let value = witness.log[at];
+            let value = replica.log[at];
             match self.committed.get(at) {
                 Some(known) if known.value == value => {}
                 Some(known) => {
-                    let what =
+                    let detail =
                         format!("commits {value:x} as op {}, {:x} was committed there", at + 1, known.value);
-                    return Err(Violation::new("C1", node, what));
+                    return Err(Violation::new("C1", node, detail));
                 }
                 None => {
                     self.committed.push(self.contents[&value].clone());
-                    self.coverage.elections += u64::from(self.elections.contains_key(&value));
+                    self.coverage.elections += u64::from(self.voter_changes.contains_key(&value));
                 }
             }
         }
-        witness.commit = witness.commit.max(op);
+        replica.commit = replica.commit.max(op);
         Ok(())
     }
 
-    /// Whether a replica holds a request of this session, in user space or in kernel memory.
+    /// Returns whether a replica holds a request of this session, in user space or in kernel memory.
     pub(in super::super) fn holds(&self, node: usize, client: u64, kernel: &Kernel) -> bool {
-        let values = (1..).map_while(|op| self.witnesses[node].value(OpNumber(op), kernel));
+        let values = (1..).map_while(|op| self.replicas[node].value(OpNumber(op), kernel));
         values.filter_map(|value| self.contents.get(&value)).any(|op| op.client == client)
     }
 
-    /// Committed ops, for the replay.
     pub(in super::super) fn committed_ops(&self) -> &[Committed] {
         &self.committed
     }

@@ -1,32 +1,32 @@
-//! What must hold at every step (`paper-notes/rules.md`, C1 to C14), judged from outside: frames, calls of the
-//! fast path and the disk, what is handed to a replica and what it wants done.
+//! Checks the invariants C1 to C14 of `paper-notes/rules.md` at every step. The checker observes replicas
+//! from outside: their frames, fast-path and storage calls, events and actions.
 //!
-//! | checker | says | looked at |
+//! | rule | invariant | checked at |
 //! |---|---|---|
-//! | C1 | one value per committed op | when a replica's commit number grows |
-//! | C2 | an ack says what the log holds, as the view's leader ordered it | when it is promised: F7's swap, or the frame itself |
-//! | C3 | a vote holds all that was acknowledged, and nothing is acknowledged below it after | votes and acks |
-//! | C4 | a commit has a quorum of acks of distinct members | when the library tells the leader |
-//! | C5 | one leader a view | openings as leader, Prepares |
-//! | C6 | logs have no holes, one appender at a time | drains, openings, what is logged |
-//! | C8 | a drain returns all that was acknowledged | openings |
-//! | C9 | answers agree with exactly-once replay (by the workload) | at the end |
-//! | C10 | without faults everyone converges | at the end |
-//! | C11 | a restart loses nothing that its mode promises | acks against the disk, votes against the state |
-//! | C12 | the group's time is not ahead, though one clock is wrong | Prepares |
-//! | C13 | who reads by itself is the last leader | openings as leader |
-//! | C14 | a TTL lock has one holder; expired keys do not keep the store full (by the workload) | responses to clients |
+//! | C1 | one value per committed op | each new commit number |
+//! | C2 | an ack covers only ops that match the leader's log | F7's CAS, or the sent frame |
+//! | C3 | a vote covers all acks; older views get no more | votes and acks |
+//! | C4 | a commit has acks from a quorum | quorum events |
+//! | C5 | one leader per view | view starts, Prepares |
+//! | C6 | logs have no holes and one appender at a time | drains, new epochs, appends |
+//! | C8 | a drain returns every acknowledged op | new epochs |
+//! | C9 | responses match an exactly-once replay | the end, by the workload |
+//! | C10 | replicas converge after the faults end | the end |
+//! | C11 | a restart keeps what the durability mode promises | acks and votes |
+//! | C12 | one wrong clock does not advance cluster time | Prepares |
+//! | C13 | only the latest leader serves lease reads | view starts |
+//! | C14 | a TTL lock has one holder; expired keys are freed | responses, by the workload |
 //!
-//! C7 (a passed frame is byte-identical) holds in a model by construction; the fixtures of crate `electrode` check
-//! it on the programs.
+//! C7 (a passed frame is unmodified) holds in the model by construction. The fixtures of `electrode` check it
+//! on the real programs.
 
-mod life;
 mod log;
+mod observed;
 #[cfg(test)]
 mod tests;
 pub(super) mod times;
+mod views;
 mod voters;
-mod witness;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -38,22 +38,22 @@ use electrode::types::{OpNumber, ReplicaSet, View};
 use electrode::wire;
 
 use crate::config::Durability;
-use witness::Witness;
+use observed::ObservedReplica;
 
-/// A rule was broken.
+/// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// C1 to C14, or `panic`.
     pub checker: &'static str,
-    /// Replica that it was seen at.
+    /// The replica at which it was observed.
     pub node: usize,
-    /// What was seen.
+    /// A description of the violation.
     pub what: String,
 }
 
 impl Violation {
-    pub fn new(checker: &'static str, node: usize, what: impl Into<String>) -> Self {
-        Self { checker, node, what: what.into() }
+    pub fn new(checker: &'static str, node: usize, detail: impl Into<String>) -> Self {
+        Self { checker, node, what: detail.into() }
     }
 }
 
@@ -65,36 +65,36 @@ impl fmt::Display for Violation {
 
 pub type Checked = Result<(), Violation>;
 
-/// "I hold 1..=op as the leader of `view` ordered them" (F9).
+/// A replica's claim that its log matches that of the leader of `view` up to `op` (F9).
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub(super) struct Promise {
+pub(super) struct Ack {
     pub view: View,
     pub op: OpNumber,
 }
 
-impl Promise {
-    /// What a program that works on this frame will acknowledge, if it is a Prepare.
-    pub(super) fn of(bytes: &[u8], own: SocketAddr) -> Option<Self> {
+impl Ack {
+    /// Returns the ack that a program would send for this frame, if it is a Prepare.
+    pub(super) fn for_prepare(bytes: &[u8], own: SocketAddr) -> Option<Self> {
         let datagram = frame::parse(bytes, own).ok()?;
         let (header, _) = wire::parse(datagram.payload(bytes)).ok()?;
         (header.kind() == Some(Kind::Prepare)).then_some(Self { view: header.view(), op: header.last() })
     }
 
-    /// What a frame acknowledges, if it does.
-    pub(super) fn in_ack(frame: &[u8]) -> Option<Self> {
+    /// Parses a PrepareOk frame.
+    pub(super) fn parse(frame: &[u8]) -> Option<Self> {
         let header = super::frame::header(frame)?;
         (header.kind() == Some(Kind::PrepareOk)).then_some(Self { view: header.view(), op: header.last() })
     }
 }
 
-/// What the leader of a view ordered.
+/// The log of a view's leader.
 #[derive(Debug)]
-struct Order {
+struct LeaderLog {
     leader: usize,
-    life: u32,
-    /// Ops that the view began with.
+    incarnation: u32,
+    /// The number of ops that the view started with.
     inherited: usize,
-    /// Value of op `i + 1`.
+    /// The hash of each op, starting at op 1.
     values: Vec<u64>,
 }
 
@@ -102,30 +102,30 @@ struct Order {
 #[derive(Clone, Debug)]
 pub struct Committed {
     pub value: u64,
-    /// The time on its batch.
+    /// The cluster time of its batch.
     pub time_ms: u64,
     pub client: u64,
     pub request: u64,
-    /// All of the command, or this part of so many.
+    /// The command, or one fragment of it.
     pub command: Vec<u8>,
     pub part: u16,
     pub parts: u16,
 }
 
-/// How much happened of what is seldom: a simulation in which nothing goes wrong shows nothing.
+/// Counts rare events, so that tests can verify that the faults had an effect.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
-    /// Lives that began.
+    /// Process starts.
     pub lives: u64,
-    /// Views that began, at their leaders.
+    /// Views that a leader started.
     pub views: u64,
-    /// Logs that took the place of another.
+    /// Log replacements.
     pub installs: u64,
-    /// Snapshots among them.
+    /// Log replacements that included a snapshot.
     pub snapshots: u64,
-    /// Frames of earlier lives that somebody played back.
+    /// Replayed frames of earlier incarnations.
     pub played_back: u64,
-    /// Changes of who votes that were committed.
+    /// Committed changes to the set of voters.
     pub elections: u64,
 }
 
@@ -140,29 +140,29 @@ impl std::ops::AddAssign for Coverage {
     }
 }
 
-/// Everything that checkers know.
+/// The observed history of the group.
 #[derive(Debug, Default)]
 pub(super) struct Checker {
     pub coverage: Coverage,
     members: usize,
-    /// The first ones, who have a vote as long as nothing else is in the log.
-    founders: usize,
-    /// Ops that say who votes, by value.
-    elections: BTreeMap<u64, ReplicaSet>,
+    /// The number of initial voters, which have the lowest indexes.
+    initial_voters: usize,
+    /// The new voters of each membership op, by the op's hash.
+    voter_changes: BTreeMap<u64, ReplicaSet>,
     durability: Durability,
-    witnesses: Vec<Witness>,
-    orders: BTreeMap<View, Order>,
-    /// Highest op that left in an ack, by view and member.
+    replicas: Vec<ObservedReplica>,
+    leader_logs: BTreeMap<View, LeaderLog>,
+    /// The highest acknowledged op, by view and member.
     acks: BTreeMap<View, Vec<OpNumber>>,
-    /// What is committed, from op 1.
+    /// The committed log, starting at op 1.
     pub committed: Vec<Committed>,
-    /// Contents of every value that was ever in a log.
+    /// Every op that was ever in a log, by hash.
     contents: BTreeMap<u64, Committed>,
 }
 
 impl Checker {
-    pub(super) fn new(members: usize, founders: usize, durability: Durability) -> Self {
-        let witnesses = (0..members).map(|_| Witness::default()).collect();
-        Self { members, founders, durability, witnesses, ..Self::default() }
+    pub(super) fn new(members: usize, initial_voters: usize, durability: Durability) -> Self {
+        let replicas = (0..members).map(|_| ObservedReplica::default()).collect();
+        Self { members, initial_voters, durability, replicas, ..Self::default() }
     }
 }

@@ -1,21 +1,22 @@
-//! The checkers checked: right histories pass, and each wrong one is told apart from its right twin.
+//! Tests that the checker accepts valid histories and rejects similar invalid ones.
 //!
-//! Most checkers are seen to fire by a planted bug (`simulate::tests` in `paxos-demo`). What no plant breaks first is here.
+//! Planted bugs trigger most checks (`simulate::tests` in `paxos-demo`). These tests cover the checks that no
+//! planted bug reaches first.
 
 use electrode::types::{OpNumber, View};
 use electrode::words::GateState;
 
 use super::super::disk::Disk;
-use super::{Checked, Checker, Promise};
+use super::{Ack, Checked, Checker};
 use crate::config::Durability;
 use crate::wire::batch::{self, BatchEntry};
 
-fn fires(checker: &str, checked: Checked) {
+fn assert_violates(checker: &str, checked: Checked) {
     let violation = checked.expect_err("a wrong history");
     assert_eq!(violation.checker, checker, "{violation}");
 }
 
-/// A batch of one request.
+/// Encodes a batch of one request.
 fn payload(request: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     batch::encode_header(0, &mut bytes);
@@ -23,7 +24,7 @@ fn payload(request: u64) -> Vec<u8> {
     bytes
 }
 
-/// Three replicas in view 0; replica 0 leads it and has ordered one op, which replica 2 acknowledged.
+/// Returns three replicas in view 0. Leader 0 has prepared one op, which replica 2 has acknowledged.
 fn one_op() -> Checker {
     let mut checker = Checker::new(3, 3, Durability::Memory);
     let blank = Disk::default();
@@ -33,37 +34,37 @@ fn one_op() -> Checker {
         disk
     };
     for node in 0..3 {
-        checker.born(node, 1, &blank, false).expect("a first life");
-        checker.opens(node, node == 0, View(0), OpNumber(0), &disk).expect("the group forms");
+        checker.on_start(node, 1, &blank, false).expect("the first start");
+        checker.on_open_gate(node, node == 0, View(0), OpNumber(0), &disk).expect("the group forms");
     }
-    checker.prepared(0, OpNumber(1), &payload(1)).expect("the first op");
-    let promise = Promise { view: View(0), op: OpNumber(1) };
-    checker.acked(2, promise, None).expect("mode memory");
+    checker.on_prepare(0, OpNumber(1), &payload(1)).expect("the first op");
+    let ack = Ack { view: View(0), op: OpNumber(1) };
+    checker.on_ack_sent(2, ack, None).expect("mode memory");
     checker
 }
 
-fn logs(checker: &mut Checker, node: usize, request: u64) {
+fn append(checker: &mut Checker, node: usize, request: u64) {
     checker
-        .logged(node, OpNumber(1), OpNumber(1), &payload(request), GateState::Frozen)
+        .on_logged(node, OpNumber(1), OpNumber(1), &payload(request), GateState::Frozen)
         .expect("the next op");
 }
 
 #[test]
 fn c1_an_op_has_one_value() {
     let mut checker = one_op();
-    logs(&mut checker, 1, 1);
-    logs(&mut checker, 2, 2);
-    checker.commits(0, OpNumber(1), Some(OpNumber(0))).expect("a quorum");
-    checker.commits(1, OpNumber(1), None).expect("the same value");
-    fires("C1", checker.commits(2, OpNumber(1), None));
+    append(&mut checker, 1, 1);
+    append(&mut checker, 2, 2);
+    checker.on_commit(0, OpNumber(1), Some(OpNumber(0))).expect("a quorum");
+    checker.on_commit(1, OpNumber(1), None).expect("the same value");
+    assert_violates("C1", checker.on_commit(2, OpNumber(1), None));
 }
 
 #[test]
 fn c4_a_commit_needs_its_quorum() {
     let mut checker = one_op();
-    fires("C4", checker.commits(1, OpNumber(1), None));
-    checker.has_quorum(0, OpNumber(1)).expect("the leader and replica 2");
-    checker.prepared(0, OpNumber(2), &payload(2)).expect("the second op");
-    fires("C4", checker.has_quorum(0, OpNumber(2)));
-    fires("C4", checker.commits(0, OpNumber(2), Some(OpNumber(0))));
+    assert_violates("C4", checker.on_commit(1, OpNumber(1), None));
+    checker.on_quorum(0, OpNumber(1)).expect("the leader and replica 2");
+    checker.on_prepare(0, OpNumber(2), &payload(2)).expect("the second op");
+    assert_violates("C4", checker.on_quorum(0, OpNumber(2)));
+    assert_violates("C4", checker.on_commit(0, OpNumber(2), Some(OpNumber(0))));
 }

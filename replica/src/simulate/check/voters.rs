@@ -1,11 +1,11 @@
-//! Who votes, as the log says (M1).
+//! Derives the set of voters from the log (M1).
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
 use super::{Checker, Committed};
 
 impl Committed {
-    /// Who votes from this op on, if it says so.
+    /// Returns the new voters if this is a membership op.
     fn voters(&self) -> Option<ReplicaSet> {
         let mask = <[u8; 4]>::try_from(&self.command[..]).ok()?;
         (self.client == 0 && self.parts == 0).then(|| ReplicaSet::from_mask(u32::from_le_bytes(mask)))
@@ -13,41 +13,45 @@ impl Committed {
 }
 
 impl Checker {
-    /// Keeps an op apart that says who votes.
-    pub(super) fn learn_voters(&mut self, op: &Committed) {
+    pub(super) fn record_voter_change(&mut self, op: &Committed) {
         if let Some(voters) = op.voters() {
-            self.elections.insert(op.value, voters);
+            self.voter_changes.insert(op.value, voters);
         }
     }
 
-    /// Whose acks count for an op of a replica's log.
+    /// Returns the voters whose acks count for an op of a replica's log.
     pub(super) fn voters_at(&self, node: usize, op: OpNumber) -> ReplicaSet {
-        self.last_election(self.witnesses[node].log.iter().take(op.0 as usize).copied())
+        self.latest_voters(self.replicas[node].log.iter().take(op.0 as usize).copied())
     }
 
-    /// Who votes by what is committed.
+    /// Returns the voters according to the committed log.
     pub(in super::super) fn voters(&self) -> ReplicaSet {
-        self.last_election(self.committed.iter().map(|op| op.value))
+        self.latest_voters(self.committed.iter().map(|op| op.value))
     }
 
-    fn last_election(&self, values: impl DoubleEndedIterator<Item = u64>) -> ReplicaSet {
-        if self.elections.is_empty() {
-            return ReplicaSet::all(self.founders);
+    fn latest_voters(&self, values: impl DoubleEndedIterator<Item = u64>) -> ReplicaSet {
+        if self.voter_changes.is_empty() {
+            return ReplicaSet::all(self.initial_voters);
         }
-        let found = values.rev().find_map(|value| self.elections.get(&value));
-        found.copied().unwrap_or(ReplicaSet::all(self.founders))
+        let found = values.rev().find_map(|value| self.voter_changes.get(&value));
+        found.copied().unwrap_or(ReplicaSet::all(self.initial_voters))
     }
 
-    /// Whether a leader ordered a change that is not committed, and may yet be.
-    pub(in super::super) fn is_electing(&self) -> bool {
+    /// Returns whether an uncommitted membership op may still commit.
+    pub(in super::super) fn has_pending_voter_change(&self) -> bool {
         let committed = self.committed.len();
-        let open = self.orders.values().flat_map(|order| order.values.iter().skip(committed));
-        !self.elections.is_empty() && { open }.any(|value| self.elections.contains_key(value))
+        let uncommitted = self.leader_logs.values().flat_map(|order| order.values.iter().skip(committed));
+        !self.voter_changes.is_empty() && { uncommitted }.any(|value| self.voter_changes.contains_key(value))
     }
 
-    /// Members of `voters` other than `node` that satisfy something.
-    pub(super) fn others_of(&self, voters: ReplicaSet, node: usize, holds: impl Fn(usize) -> bool) -> usize {
+    /// Counts the `voters` other than `node` that satisfy a predicate.
+    pub(super) fn count_other_voters(
+        &self,
+        voters: ReplicaSet,
+        node: usize,
+        predicate: impl Fn(usize) -> bool,
+    ) -> usize {
         let others = voters.without(ReplicaId(node as u8)).iter().map(ReplicaId::index);
-        others.filter(|member| holds(*member)).count()
+        others.filter(|member| predicate(*member)).count()
     }
 }

@@ -13,16 +13,16 @@ use super::oracle::{Write, Writes};
 use crate::client::queue::lock;
 use crate::config::{ClusterConfig, Durability};
 use crate::core::identity::{Census, Entropy};
-use crate::core::{Electorate, Replica, ReplicaConfig};
+use crate::core::{Replica, ReplicaConfig, Voters};
 use crate::node::driver::{Driver, Remedy};
 use crate::node::opening::{OpenError, endpoint_config};
 use crate::simulate::encoder::InlineEncoder;
 use crate::storage::disk::Stepper;
 use crate::storage::files::{Files, SimFiles};
-use crate::storage::{self, Empty, STATE_FILE};
+use crate::storage::{self, IfEmpty, STATE_FILE};
 use crate::wire::batch;
 
-/// The hints with which messages name a command.
+/// Hints that appear in log messages and tell the simulated operator which command to run.
 pub const UPDATE_CONFIG: &str = "member save";
 pub const RECOVER: &str = "run recover";
 
@@ -53,7 +53,7 @@ pub enum Process {
 #[derive(Default)]
 pub struct Host {
     /// The addresses in its cluster.toml.
-    pub file: Vec<SocketAddr>,
+    pub configured: Vec<SocketAddr>,
     pub volume: Volume,
     /// The real volume, while the replica runs on the bare mount point.
     pub unmounted: Option<Volume>,
@@ -64,7 +64,7 @@ pub struct Host {
     /// The operator has switched it off for good.
     pub is_retired: bool,
     /// The voters according to its log, when it last ran with an intact one.
-    pub voters: Option<Electorate>,
+    pub voters: Option<Voters>,
     pub process: Process,
     pub socket: Socket,
     pub started_at: u64,
@@ -94,17 +94,18 @@ impl Host {
         Some(driver.replica())
     }
 
-    /// Where its process expects the members.
+    /// Returns the member addresses that its process uses.
     pub fn members(&self) -> Vec<SocketAddr> {
-        self.replica().map_or_else(|| self.file.clone(), |replica| replica.places().locate(&self.file))
+        self.replica()
+            .map_or_else(|| self.configured.clone(), |replica| replica.addresses().resolve(&self.configured))
     }
 
-    pub fn has_said(&self, text: &str) -> bool {
+    pub fn has_logged(&self, text: &str) -> bool {
         self.messages.iter().any(|message| message.contains(text))
     }
 
-    /// The writes in its state and its log.
-    pub fn held(&self) -> Vec<Write> {
+    /// Returns the writes in its state and its log.
+    pub fn stored_writes(&self) -> Vec<Write> {
         let Some(replica) = self.replica() else { return Vec::new() };
         let batches = replica.log().entries_from(replica.applied().next());
         let ops =
@@ -113,7 +114,7 @@ impl Host {
     }
 
     pub fn kill(&mut self) {
-        // First, so that the storage writes nothing as it is dropped.
+        // Fork the files first, so that dropping the storage cannot write to them.
         self.volume.files = self.volume.files.fork();
         self.volume.files.kill();
         (self.process, self.socket, self.paused_until, self.wake_at) = Default::default();
@@ -125,7 +126,7 @@ impl Host {
         &mut self,
         group: &ClusterConfig,
         mut config: ReplicaConfig,
-        empty: Empty,
+        empty: IfEmpty,
         entropy: Entropy,
         clock: Clock,
     ) -> Result<(), OpenError> {
@@ -133,11 +134,11 @@ impl Host {
             storage::open_simulated(self.volume.files.clone(), group.durability, &config, empty, entropy)?;
         config.incarnation = stored.persisted.incarnation;
         let mut endpoint = endpoint_config(group, config.me, config.incarnation);
-        endpoint.members.clone_from(&self.file);
+        endpoint.members.clone_from(&self.configured);
         let socket = Box::new(self.socket.clone());
         let mut endpoint = Endpoint::open_simulated(endpoint, socket, udp_path(), clock, Default::default())?;
         if group.durability == Durability::Process {
-            endpoint.keep_log(Path::new(""))?;
+            endpoint.pin_log(Path::new(""))?;
         }
         let memory = stored.load_into(&mut config);
         let mut replica = Replica::start(endpoint.now_ns(), config, memory)?;
@@ -150,7 +151,7 @@ impl Host {
             _ => None,
         }));
         let output = Arc::clone(&self.output);
-        driver.tell(move |notice| lock(&output).push(notice.to_string()));
+        driver.set_notice_callback(move |notice| lock(&output).push(notice.to_string()));
         self.process = Process::Running(Box::new(driver), stepper);
         Ok(())
     }

@@ -3,8 +3,8 @@
 use super::host::{RECOVER, Volume};
 use super::site::Site;
 use crate::simulate::Checked;
-use crate::simulate::weather::MS;
-use crate::storage::Empty;
+use crate::simulate::fault_profile::MS;
+use crate::storage::IfEmpty;
 use crate::storage::files::Fault;
 
 const MEMBERS_MAX: usize = 6;
@@ -35,7 +35,7 @@ enum Action {
     Forget,
 }
 
-/// Repetitions are weights.
+/// An action is listed several times to make it more likely.
 #[rustfmt::skip]
 const ACTIONS: &[Action] = {
     use Action::*;
@@ -49,7 +49,7 @@ impl Site {
     pub fn run_incidents(&mut self) -> Checked {
         self.build_history()?;
         self.network.fault_percent = [0, 0, 1, 3][self.rng.usize(..4)];
-        // Each seed leaves some actions out, so that the others meet more often.
+        // Each seed omits some actions, so that the others are combined more often.
         let mut actions = ACTIONS.to_vec();
         self.rng.shuffle(&mut actions);
         actions.truncate(self.rng.usize(4..=ACTIONS.len()));
@@ -63,7 +63,7 @@ impl Site {
                 let pause = self.rng.u64(..300) >> self.rng.u8(..3).pow(2);
                 self.run(pause)?;
                 if let Some(console) =
-                    self.hosts.iter().position(|host| is_impatient && host.has_said(RECOVER))
+                    self.hosts.iter().position(|host| is_impatient && host.has_logged(RECOVER))
                 {
                     self.recover(console, true, 100)?;
                     self.run(pause)?;
@@ -76,9 +76,15 @@ impl Site {
 
     /// Grows the group, replaces members, and takes copies along the way.
     fn build_history(&mut self) -> Checked {
-        trace!(self, "{} founders, {}, --join: {}", self.hosts.len(), self.config.durability, self.joins);
+        trace!(
+            self,
+            "{} initial voters, {}, --join: {}",
+            self.hosts.len(),
+            self.config.durability,
+            self.joins
+        );
         self.act(Action::SetDate, &self.members())?;
-        self.members().into_iter().for_each(|member| self.start(member, Empty::New));
+        self.members().into_iter().for_each(|member| self.start(member, IfEmpty::New));
         self.repair()?;
         let size = [2, 3, 3, 3, 4, 5][self.rng.usize(..6)];
         for member in self.hosts.len()..size {
@@ -110,7 +116,7 @@ impl Site {
         Ok(())
     }
 
-    /// Usually one member, and otherwise any number.
+    /// Draws one member usually, and otherwise any number.
     fn draw_members(&mut self) -> Vec<usize> {
         let mut members = self.members();
         self.rng.shuffle(&mut members);
@@ -132,7 +138,7 @@ impl Site {
                         continue;
                     };
                     if coin {
-                        host.file = file;
+                        host.configured = file;
                     }
                     volumes.push((member, volume));
                 }
@@ -193,10 +199,10 @@ impl Site {
                 } else {
                     files.kill()
                 }
-                host.backup = Some((Volume { files, ..host.volume.clone() }, host.file.clone()));
+                host.backup = Some((Volume { files, ..host.volume.clone() }, host.configured.clone()));
             }
             _ => {}
         }
-        self.start(member, Empty::Wrong);
+        self.start(member, IfEmpty::Wrong);
     }
 }

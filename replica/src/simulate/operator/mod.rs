@@ -1,7 +1,8 @@
 //! Simulates an operator, who grows a group, damages it and repairs it as the error messages advise.
 //!
-//! Members run the production driver, storage, census and recovery coordinator, over UDP and simulated files. The checks are end to end,
-//! because a recovery or a restore may end one history and start another, which the invariants C1 to C14 rule out.
+//! Members run the production driver, storage, bootstrap probe and recovery coordinator, over UDP and
+//! simulated files. The checks are end to end, because a recovery or a restore may end one history and start
+//! another, which the invariants C1 to C14 rule out.
 //!
 //! | module | job |
 //! |---|---|
@@ -20,7 +21,7 @@ mod site;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::panics::{panic_message, quietly};
+use super::panics::{capture_panics, panic_message};
 use super::{Outcome, Setting, Violation};
 use site::Site;
 
@@ -29,7 +30,7 @@ pub fn run_seed(seed: u64, setting: &Setting) -> Outcome {
     // Storage salts its checksums from this generator.
     fastrand::seed(seed);
     let mut site = Site::new(seed, setting);
-    let result = quietly(|| catch_unwind(AssertUnwindSafe(|| site.run_incidents())));
+    let result = capture_panics(|| catch_unwind(AssertUnwindSafe(|| site.run_incidents())));
     let result = result.unwrap_or_else(|panic| Err(Violation::new("panic", 0, panic_message(&*panic))));
     Outcome {
         seed,

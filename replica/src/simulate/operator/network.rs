@@ -8,7 +8,7 @@ use electrode::simulation::Transport;
 use fastrand::Rng;
 
 use crate::client::queue::lock;
-use crate::simulate::weather::MS;
+use crate::simulate::fault_profile::MS;
 
 /// The longest time that a datagram travels.
 pub const DELAY_MS_MAX: u64 = 8;
@@ -65,8 +65,8 @@ pub struct Network {
 }
 
 impl Network {
-    pub fn cut(&mut self, one: usize, other: usize) {
-        self.cuts.extend([(one, other), (other, one)]);
+    pub fn cut(&mut self, a: usize, b: usize) {
+        self.cuts.extend([(a, b), (b, a)]);
     }
 
     pub fn heal(&mut self, now: u64) {
@@ -74,8 +74,8 @@ impl Network {
         self.cuts.clear();
     }
 
-    pub fn connects(&self, one: usize, other: usize) -> bool {
-        one == other || !self.cuts.contains(&(one, other))
+    pub fn connects(&self, a: usize, b: usize) -> bool {
+        a == b || !self.cuts.contains(&(a, b))
     }
 
     pub fn send(&mut self, now: u64, rng: &mut Rng, from: SocketAddr, to: SocketAddr, bytes: Vec<u8>) {

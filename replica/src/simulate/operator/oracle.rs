@@ -6,7 +6,7 @@ use std::io::Read;
 use crate::machine::{At, Halt, Image, RestoreError, StateMachine};
 use crate::simulate::{Checked, Violation};
 
-/// A write is the time at which the client sent it.
+/// A write, identified by the time at which the client sent it.
 pub type Write = u64;
 
 /// The applied writes, in order.
@@ -63,12 +63,12 @@ impl Oracle {
             return Ok(());
         };
         let checker = if self.recovered_at.is_some_and(|since| *lost > since) { "C16" } else { "C15" };
-        let what = format!(
+        let detail = format!(
             "serves {} writes, without op {op}, which was acknowledged at {} ms",
             held.len(),
             at / 1_000_000
         );
-        Err(Violation::new(checker, leader, what))
+        Err(Violation::new(checker, leader, detail))
     }
 
     /// `recover` reports that it keeps the writes before `complete_until`. It may give up no write that is `held` by a member that it does not fence.
@@ -77,7 +77,7 @@ impl Oracle {
         self.required.retain(|write, (at, _)| *at < complete_until || held.contains(write));
     }
 
-    /// Gives up all other writes.
+    /// Stops requiring any write that is not in `writes`.
     pub fn keep_only(&mut self, writes: &BTreeSet<Write>) {
         self.required.retain(|write, _| writes.contains(write));
     }
@@ -88,7 +88,7 @@ pub fn check_retained(member: usize, known: &[Write], state: &[Write]) -> Checke
     if state.starts_with(known) {
         return Ok(());
     }
-    let kept = known.iter().zip(state).take_while(|(one, other)| one == other).count();
+    let kept = known.iter().zip(state).take_while(|(a, b)| a == b).count();
     Err(Violation::new(
         "C19",
         member,

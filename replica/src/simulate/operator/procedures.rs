@@ -9,36 +9,39 @@ use super::host::{Host, RECOVER, UPDATE_CONFIG, Volume, id};
 use super::network::DELAY_MS_MAX;
 use super::oracle::Writes;
 use super::site::{CONSOLE, Site, address};
-use crate::core::VoteChange;
+use crate::core::ChangeProgress;
 use crate::core::identity::{Coordinator, RecoveryError};
 use crate::node::driver::Driver;
-use crate::simulate::weather::MS;
+use crate::simulate::fault_profile::MS;
 use crate::simulate::{Checked, Violation};
-use crate::storage::Empty;
+use crate::storage::IfEmpty;
 
 /// How long the operator repeats a request, and waits between the steps of a repair.
 const TIMEOUT_MS: u64 = 400;
 const REPAIR_STEPS_MAX: usize = 16;
-/// A restored member has met its peers within this time.
+/// A restored member completes its handshakes within this time.
 const HANDSHAKE_MS: u64 = 100;
 
 impl Site {
-    /// The members that are not retired.
+    /// Returns the members that are not retired.
     pub fn members(&self) -> Vec<usize> {
         (0..self.hosts.len()).filter(|member| !self.hosts[*member].is_retired).collect()
     }
 
     /// Repeats a membership request. Returns whether it was completed.
-    pub fn change(&mut self, request: impl Fn(&mut Driver<Writes>) -> VoteChange) -> Result<bool, Violation> {
+    pub fn change(
+        &mut self,
+        request: impl Fn(&mut Driver<Writes>) -> ChangeProgress,
+    ) -> Result<bool, Violation> {
         for _ in 0..TIMEOUT_MS / 2 {
             for host in self.hosts.iter_mut().filter(|host| host.paused_until <= self.now) {
                 match host.driver().map(&request) {
-                    Some(VoteChange::Done) => {
+                    Some(ChangeProgress::Done) => {
                         self.coverage.elections += 1;
                         return Ok(true);
                     }
-                    Some(VoteChange::Refused(_)) => return Ok(false),
-                    Some(VoteChange::UnderWay(_)) => host.wake_at = 0,
+                    Some(ChangeProgress::Refused(_)) => return Ok(false),
+                    Some(ChangeProgress::UnderWay(_)) => host.wake_at = 0,
                     _ => {}
                 }
             }
@@ -58,20 +61,20 @@ impl Site {
         let (member, epoch_ms) = (self.hosts.len(), self.hosts[0].epoch_ms);
         trace!(self, "> add r{member}");
         self.addresses.push(address(member, 0));
-        self.hosts.push(Host { file: self.addresses.clone(), epoch_ms, ..Host::default() });
-        self.announce_address(member, Empty::New)
+        self.hosts.push(Host { configured: self.addresses.clone(), epoch_ms, ..Host::default() });
+        self.announce_address(member, IfEmpty::New)
     }
 
     pub fn move_member(&mut self, member: usize) -> Checked {
         trace!(self, "> move r{member}");
         self.hosts[member].kill();
         self.addresses[member].set_port(7000 + (self.now / MS % 50_000) as u16);
-        self.announce_address(member, Empty::Wrong)
+        self.announce_address(member, IfEmpty::Wrong)
     }
 
-    fn announce_address(&mut self, member: usize, flag: Empty) -> Checked {
+    fn announce_address(&mut self, member: usize, flag: IfEmpty) -> Checked {
         let address = self.addresses[member];
-        if !self.change(|driver| driver.change_place(id(member), address, false))? {
+        if !self.change(|driver| driver.change_address(id(member), address, false))? {
             self.update_files();
         }
         self.start(member, flag);
@@ -91,12 +94,12 @@ impl Site {
     /// Gives every host a current cluster.toml, and reloads it.
     pub fn update_files(&mut self) {
         for (member, host) in
-            self.hosts.iter_mut().enumerate().filter(|(_, host)| host.file != self.addresses)
+            self.hosts.iter_mut().enumerate().filter(|(_, host)| host.configured != self.addresses)
         {
             trace!(self, "> update the cluster.toml of r{member}");
-            host.file.clone_from(&self.addresses);
+            host.configured.clone_from(&self.addresses);
             if let Some(driver) = host.driver() {
-                driver.locate(self.addresses.clone()).expect("the addresses are distinct");
+                driver.set_addresses(self.addresses.clone()).expect("the addresses are distinct");
             }
         }
     }
@@ -105,7 +108,7 @@ impl Site {
         trace!(self, "> replace r{member}");
         self.hosts[member].kill();
         (self.hosts[member].volume, self.hosts[member].unmounted) = Default::default();
-        self.start(member, Empty::Lost);
+        self.start(member, IfEmpty::Lost);
     }
 
     /// Starts members together on older volumes, and tells the oracle what the manual promises for that.
@@ -117,17 +120,17 @@ impl Site {
         }
         let pause = DELAY_MS_MAX + self.rng.u64(1..150);
         self.run(pause)?;
-        restored.iter().for_each(|member| self.start(*member, Empty::Wrong));
+        restored.iter().for_each(|member| self.start(*member, IfEmpty::Wrong));
         let cluster =
             |member: usize| Some(self.hosts[member].replica()?.identity().cluster_id).filter(|id| *id != 0);
-        let is_witness = |one: usize, other: usize| {
-            self.reaches(one, other)
-                && self.reaches(other, one)
+        let can_detect = |this: usize, other: usize| {
+            self.reaches(this, other)
+                && self.reaches(other, this)
                 && self.hosts[other].unmounted.is_none()
-                && cluster(one).zip(cluster(other)).is_none_or(|(one, other)| one == other)
+                && cluster(this).zip(cluster(other)).is_none_or(|(this, other)| this == other)
         };
         let is_detectable =
-            restored.iter().all(|one| self.members().iter().all(|other| is_witness(*one, *other)));
+            restored.iter().all(|this| self.members().iter().all(|other| can_detect(*this, *other)));
         let running = self.hosts.iter().filter(|host| !host.is_down());
         self.oracle.keep_only(
             &running.flat_map(|host| host.applied.iter().chain(&host.volume.known)).copied().collect(),
@@ -140,7 +143,7 @@ impl Site {
         Ok(())
     }
 
-    /// Mounts the late volumes. One is outdated only if its replica has promised something without it.
+    /// Mounts the late volumes. A volume is outdated only if its replica has voted or acknowledged without it.
     pub fn mount_volumes(&mut self) -> Checked {
         let mut outdated = Vec::new();
         for member in self.members() {
@@ -152,7 +155,7 @@ impl Site {
                 outdated.push((member, volume));
             } else {
                 host.volume = volume;
-                self.start(member, Empty::Wrong);
+                self.start(member, IfEmpty::Wrong);
             }
         }
         if outdated.is_empty() { Ok(()) } else { self.restore(outdated) }
@@ -181,7 +184,7 @@ impl Site {
         rounds: u64,
     ) -> Result<Option<RecoveryError>, Violation> {
         // The command finds the members through its host's cluster.toml.
-        let listed = (0..self.hosts.len()).fold(self.hosts[console].file.len(), |listed, member| {
+        let listed = (0..self.hosts.len()).fold(self.hosts[console].configured.len(), |listed, member| {
             let host = &self.hosts[member];
             let responds =
                 member < listed && host.replica().is_some() && self.network.connects(console, member);
@@ -192,16 +195,16 @@ impl Site {
         let plan = coordinator.plan(without_missing);
         trace!(self, "> recover, without missing: {without_missing}: {plan:?}");
         let Ok(Some(recovery)) = plan else { return Ok(plan.err()) };
-        // With that flag, the operator has overruled the doubt about cluster.toml.
+        // The flag overrides the check for an outdated cluster.toml.
         self.oracle.may_fork |= without_missing && listed < self.hosts.len();
         let participants = coordinator.responders().difference(recovery.fenced);
         let held: BTreeSet<_> =
-            participants.iter().flat_map(|member| self.hosts[member.index()].held()).collect();
+            participants.iter().flat_map(|member| self.hosts[member.index()].stored_writes()).collect();
         let origin = UNIX_EPOCH + Duration::from_millis(Clock::Virtual(Default::default()).unix_ms());
         let has_conflict = self
             .hosts
             .iter()
-            .any(|host| host.has_said("conflicting histories") || host.has_said("different cluster ID"));
+            .any(|host| host.has_logged("conflicting histories") || host.has_logged("different cluster ID"));
         let complete = recovery
             .complete_until
             .filter(|_| !has_conflict)
@@ -222,7 +225,7 @@ impl Site {
         Ok(None)
     }
 
-    /// Whether all members follow one leader, and have applied a write that was sent after `since`.
+    /// Returns whether all members follow one leader, and have applied a write that was sent after `since`.
     fn is_healthy(&self, since: u64) -> bool {
         let members = self.members();
         let first = &self.hosts[members[0]].applied;
@@ -239,7 +242,7 @@ impl Site {
         self.network.heal(self.now);
         self.is_writing = true;
         self.mount_volumes()?;
-        self.members().into_iter().for_each(|member| self.start(member, Empty::Wrong));
+        self.members().into_iter().for_each(|member| self.start(member, IfEmpty::Wrong));
         for step in 0..REPAIR_STEPS_MAX {
             let since = self.now;
             for ms in 0..TIMEOUT_MS {
@@ -269,37 +272,37 @@ impl Site {
 
     /// C17: two leaders do not take turns in acknowledging writes if one reaches the other.
     fn check_one_group(&self) -> Checked {
-        match self
-            .servers
-            .windows(3)
-            .find(|by| by[0] == by[2] && by[0] != by[1] && self.reaches(by[0], by[1]))
-        {
-            Some(by) => Err(Violation::new("C17", by[0], format!("serves, and so does replica {}", by[1]))),
+        match self.servers.windows(3).find(|leaders| {
+            leaders[0] == leaders[2] && leaders[0] != leaders[1] && self.reaches(leaders[0], leaders[1])
+        }) {
+            Some(leaders) => {
+                Err(Violation::new("C17", leaders[0], format!("serves, and so does replica {}", leaders[1])))
+            }
             None => Ok(()),
         }
     }
 
     fn follow_messages(&mut self) -> Checked {
         let members = self.members();
-        let is_advised = |text: &str| members.iter().any(|member| self.hosts[*member].has_said(text));
+        let is_advised = |text: &str| members.iter().any(|member| self.hosts[*member].has_logged(text));
         let (updates, recovers) =
             (is_advised(UPDATE_CONFIG) || is_advised("cluster.toml"), is_advised(RECOVER));
         let lost = (0..self.hosts.len()).find(|member| {
             !members.contains(member) && is_advised(&format!("replica {member} does not respond"))
         });
         let foreign =
-            members.iter().copied().find(|member| self.hosts[*member].has_said("different cluster ID"));
-        if updates && self.hosts.iter().any(|host| host.file != self.addresses) {
+            members.iter().copied().find(|member| self.hosts[*member].has_logged("different cluster ID"));
+        if updates && self.hosts.iter().any(|host| host.configured != self.addresses) {
             self.update_files();
         } else if members.iter().any(|member| self.hosts[*member].is_down()) {
             for member in members {
                 let host = &mut self.hosts[member];
-                if host.is_down() && host.has_said("removed from the group") {
+                if host.is_down() && host.has_logged("removed from the group") {
                     host.is_retired = true;
-                } else if host.is_down() && host.has_said("replacement") {
+                } else if host.is_down() && host.has_logged("replacement") {
                     self.replace(member);
                 } else {
-                    self.start(member, Empty::Wrong);
+                    self.start(member, IfEmpty::Wrong);
                 }
             }
         } else if recovers {
@@ -315,8 +318,8 @@ impl Site {
                 _ => {}
             }
         } else if let Some(member) = members.iter().find(|member| self.hosts[**member].replica().is_none()) {
-            // Its census waits for members that are gone for good.
-            self.launch(*member, Empty::Lost);
+            // Its bootstrap probe waits for members that are permanently gone.
+            self.launch(*member, IfEmpty::Lost);
         } else if let Some(member) = foreign.or(lost) {
             self.replace(member);
         }

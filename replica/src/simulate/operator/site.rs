@@ -18,10 +18,10 @@ use crate::core::identity::{Census, Entropy, Finding};
 use crate::core::plant::Plants;
 use crate::core::status::RoleName;
 use crate::node::opening::replica_config;
+use crate::simulate::fault_profile::MS;
 use crate::simulate::trace::Trace;
-use crate::simulate::weather::MS;
 use crate::simulate::{Checked, Coverage, Setting};
-use crate::storage::Empty;
+use crate::storage::IfEmpty;
 use crate::wire::message::{ClientRequest, ReplyStatus};
 
 const CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 1, 0, 1)), 9000);
@@ -36,7 +36,7 @@ pub struct Site {
     pub rng: Rng,
     pub trace: Trace,
     pub coverage: Coverage,
-    plants: Plants,
+    bugs: Plants,
     /// The first cluster.toml.
     pub config: ClusterConfig,
     pub group: Group,
@@ -44,7 +44,7 @@ pub struct Site {
     /// The members start with `--join`.
     pub joins: bool,
     pub hosts: Vec<Host>,
-    /// Where the hosts are.
+    /// The hosts' actual addresses.
     pub addresses: Vec<SocketAddr>,
     pub network: Network,
     pub oracle: Oracle,
@@ -62,8 +62,9 @@ pub fn address(member: usize, subnet: u8) -> SocketAddr {
 impl Site {
     pub fn new(seed: u64, setting: &Setting) -> Self {
         let mut rng = Rng::with_seed(seed);
-        let founders = setting.replicas.unwrap_or([1, 2, 3, 3][rng.usize(..4)]);
-        let mut config = ClusterConfig::new(1, (0..founders).map(|member| address(member, 0)).collect());
+        let initial_voters = setting.replicas.unwrap_or([1, 2, 3, 3][rng.usize(..4)]);
+        let mut config =
+            ClusterConfig::new(1, (0..initial_voters).map(|member| address(member, 0)).collect());
         config.durability = setting.durability.unwrap_or(if rng.u8(..4) == 0 {
             Durability::Process
         } else {
@@ -77,11 +78,13 @@ impl Site {
             clock: Arc::default(),
             trace: Trace::new(setting.trace),
             coverage: Coverage::default(),
-            plants: setting.plants,
+            bugs: setting.plants,
             group: Group::new(&config),
             log_bytes_max: [400, 2000, 1 << 20][rng.usize(..3)],
             joins: rng.bool(),
-            hosts: (0..founders).map(|_| Host { file: config.replicas.clone(), ..Host::default() }).collect(),
+            hosts: (0..initial_voters)
+                .map(|_| Host { configured: config.replicas.clone(), ..Host::default() })
+                .collect(),
             addresses: config.replicas.clone(),
             network: Network::default(),
             oracle: Oracle::default(),
@@ -93,10 +96,10 @@ impl Site {
         }
     }
 
-    /// The production settings, with timers about ten times as fast.
+    /// Returns the production settings, with timers about ten times as fast.
     fn replica_config(&self, member: usize) -> ReplicaConfig {
         ReplicaConfig {
-            observers: self.hosts[member].file.len() - self.config.voters(),
+            observers: self.hosts[member].configured.len() - self.config.voters(),
             vow_ns_max: 30 * MS,
             resend_max_ns: 100 * MS,
             hello_ns: 2 * MS,
@@ -107,29 +110,30 @@ impl Site {
             clock_step_ns: 0,
             log_bytes_max: self.log_bytes_max,
             snapshot_bytes: self.log_bytes_max as u64,
-            plants: self.plants,
+            plants: self.bugs,
             ..replica_config(&self.config, id(member), 0)
         }
     }
 
     /// Starts a member that is down. `flag` applies unless the site uses `--join`.
-    pub fn start(&mut self, member: usize, flag: Empty) {
+    pub fn start(&mut self, member: usize, flag: IfEmpty) {
         let host = &mut self.hosts[member];
         if !host.is_down() {
             return;
         }
         host.messages.clear();
-        (host.file[member], host.started_at, host.is_retired) = (self.addresses[member], self.now, false);
+        (host.configured[member], host.started_at, host.is_retired) =
+            (self.addresses[member], self.now, false);
         if self.joins && !host.volume.has_state() {
-            trace!(self, "r{member} takes a census");
-            let census = Census::new(&self.replica_config(member), self.rng.u64(..));
-            self.hosts[member].process = Process::Joining(census);
+            trace!(self, "r{member} probes for an existing group");
+            let probe = Census::new(&self.replica_config(member), self.rng.u64(..));
+            self.hosts[member].process = Process::Joining(probe);
         } else {
             self.launch(member, flag);
         }
     }
 
-    pub fn launch(&mut self, member: usize, empty: Empty) {
+    pub fn launch(&mut self, member: usize, empty: IfEmpty) {
         self.coverage.lives += 1;
         let (config, host) = (self.replica_config(member), &mut self.hosts[member]);
         let entropy = Entropy { unix_ms: host.epoch_ms + self.now / MS, random: self.rng.u64(..) };
@@ -139,10 +143,10 @@ impl Site {
             return self.exit(member, &error);
         }
         let replica = host.replica().expect("it runs");
-        let ReplicaConfig { incarnation, born, .. } = replica.config();
+        let ReplicaConfig { incarnation, born: storage_id, .. } = replica.config();
         trace!(
             self,
-            "r{member} starts as incarnation {incarnation} of storage {born}: {:?}",
+            "r{member} starts as incarnation {incarnation} of storage {storage_id}: {:?}",
             replica.log_report()
         );
     }
@@ -166,7 +170,7 @@ impl Site {
         }
     }
 
-    /// Whether both run, are connected, and `from` knows where `to` is.
+    /// Returns whether both members run and are connected, and `from` knows the address of `to`.
     pub fn reaches(&self, from: usize, to: usize) -> bool {
         let runs =
             |member: usize| !self.hosts[member].is_down() && self.hosts[member].paused_until <= self.now;
@@ -194,30 +198,30 @@ impl Site {
         }
         for member in 0..self.hosts.len() {
             if self.hosts[member].paused_until <= self.now {
-                self.step_census(member);
+                self.step_bootstrap_probe(member);
                 self.step_replica(member)?;
             }
         }
         Ok(())
     }
 
-    fn step_census(&mut self, member: usize) {
-        let Host { process: Process::Joining(census), socket, file, messages, started_at, .. } =
+    fn step_bootstrap_probe(&mut self, member: usize) {
+        let Host { process: Process::Joining(probe), socket, configured: file, messages, started_at, .. } =
             &mut self.hosts[member]
         else {
             return;
         };
         let mut out = Vec::new();
         if self.now.is_multiple_of(10 * MS) {
-            self.group.encode_short_status_request(census.nonce(), &mut out);
+            self.group.encode_short_status_request(probe.nonce(), &mut out);
             file.iter().filter(|to| **to != file[member]).for_each(|to| socket.send(*to, &out));
         }
         while let Some((from, bytes)) = socket.read() {
             if let Some(sender) = self.group.claimed_sender(&bytes) {
-                census.on_contact(self.now - *started_at, sender, file.len());
+                probe.on_contact(self.now - *started_at, sender, file.len());
             }
             if let Some(reply) =
-                self.group.parse(&bytes).and_then(|packet| census.on_packet(packet, file.len()))
+                self.group.parse(&bytes).and_then(|packet| probe.on_packet(packet, file.len()))
             {
                 self.group.encode_payload(&reply, &mut out);
                 socket.send(from, &out);
@@ -226,8 +230,8 @@ impl Site {
         for (to, bytes) in socket.take_sent() {
             self.network.send(self.now, &mut self.rng, file[member], to, bytes);
         }
-        match census.finding(self.now - *started_at, file.len()) {
-            Finding::HasRun => self.launch(member, Empty::Lost),
+        match probe.finding(self.now - *started_at, file.len()) {
+            Finding::HasRun => self.launch(member, IfEmpty::Lost),
             Finding::IsNew => {
                 // A group that cannot contact the member is undetectable.
                 let since = self.hosts[member].started_at;
@@ -241,7 +245,7 @@ impl Site {
                 });
                 self.oracle.may_fork |= !is_contacted && self.oracle.acknowledged > 0;
                 trace!(self, "r{member} bootstraps; detectable: {is_contacted}");
-                self.launch(member, Empty::New);
+                self.launch(member, IfEmpty::New);
             }
             _ if messages.is_empty() => messages.push(UPDATE_CONFIG.into()),
             _ => {}
@@ -263,8 +267,8 @@ impl Site {
         let syncs = is_due(SYNC_INTERVAL_NS);
         if syncs {
             stepper.write();
-            stepper.rest();
-            stepper.keep_house();
+            stepper.sync_background();
+            stepper.run_housekeeping();
         }
         if !(syncs || has_written || host.wake_at <= now || host.socket.is_readable()) {
             return Ok(());
@@ -276,7 +280,7 @@ impl Site {
             if to == CONSOLE {
                 self.console.push(bytes);
             } else if to != CLIENT {
-                self.network.send(now, &mut self.rng, host.file[member], to, bytes);
+                self.network.send(now, &mut self.rng, host.configured[member], to, bytes);
             } else if let Some(reply) =
                 self.group.parse_reply(&bytes).filter(|reply| reply.status == ReplyStatus::Ok)
             {
@@ -285,8 +289,8 @@ impl Site {
                 self.servers.push(member);
             }
         }
-        if replica.is_led() || replica.role() == RoleName::ViewChange {
-            (host.volume.has_promised, host.voters) = (true, Some(replica.electorate()));
+        if replica.is_normal() || replica.role() == RoleName::ViewChange {
+            (host.volume.has_promised, host.voters) = (true, Some(replica.voters()));
         }
         match stepped {
             Ok(sleep) => host.wake_at = now + sleep.map_or(0, |(timeout, _)| timeout.as_nanos() as u64),
@@ -299,7 +303,7 @@ impl Site {
         if *state != host.applied {
             check_retained(member, &host.applied, state)?;
             host.applied.clone_from(state);
-            if replica.is_led() && state.last() > Some(&host.started_at) {
+            if replica.is_normal() && state.last() > Some(&host.started_at) {
                 check_retained(member, &host.volume.known, state)?;
             }
         }

@@ -1,4 +1,4 @@
-//! Writes records to the end of the last segment.
+//! Appends records to the last WAL segment. A *group* is the records of one group commit.
 //!
 //! A sync that grows a file must also commit the file system's metadata, which can take longer than the data. Small groups therefore
 //! overwrite padding that an earlier group wrote ahead. `fallocate` does not help, because the first write to each of its blocks
@@ -117,7 +117,7 @@ impl Appender {
         self.written - if self.writes_blocks() { self.written % BLOCK_BYTES as u64 } else { 0 }
     }
 
-    /// Where a write ends whose records end at `end`.
+    /// Returns the end offset, including padding, of a write whose records end at `end`.
     fn padded(&self, end: u64) -> u64 {
         let preallocates = end > self.allocated && end - self.committed <= SMALL_GROUP_BYTES;
         let wanted = if preallocates { end + PREALLOCATE_BYTES } else { end };

@@ -1,4 +1,4 @@
-//! The replica's side of the storage on disk.
+//! The [`Storage`] implementation for a WAL on disk. It queues work for the background threads.
 
 use std::io::{Read, Take};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -18,16 +18,16 @@ use super::staging::StagingArea;
 use super::syncer::{SYNCS_PER_WINDOW, Syncer};
 use super::watermark::Watermark;
 use super::worker::{Housekeeper, Writer};
-use super::{Numbers, Options, Owner};
+use super::{FileNumbers, Options, Owner};
 use crate::core::log::LogEntry;
 use crate::core::snapshot::{Snapshot, Staging};
-use crate::core::{Electorate, Past};
+use crate::core::{ReplicaMeta, Voters};
 use crate::platform::lower_thread_priority;
 use crate::storage::files::Files;
 use crate::storage::state_file::StateFile;
-use crate::storage::{Durability, Progress, Storage, StorageError, past_file};
+use crate::storage::{Durability, Progress, Storage, StorageError, meta_file};
 
-/// Durability `disk` and `process`.
+/// The storage for durability `disk` and `process`.
 pub(super) struct DiskStorage {
     files: Arc<dyn Files>,
     state: StateFile,
@@ -45,21 +45,20 @@ pub(super) struct DiskStorage {
     reported: OpNumber,
     loss_window: Duration,
     /// The cluster ID and the voters that were saved last. Both derive from the log.
-    saved: (u64, Option<Electorate>),
+    saved: (u64, Option<Voters>),
 }
 
-/// Who does the work.
 struct Workers {
     threads: Vec<JoinHandle<()>>,
-    /// Where the log is written by no thread.
+    /// The writer, if it has no thread of its own.
     writer: Option<Arc<Mutex<Writer>>>,
     syncer: Arc<Mutex<Syncer>>,
     /// `process`: each poll writes the log, without a sync.
     polled: bool,
 }
 
-/// Does the background's work where everything must happen in a known order, as in the simulation: nothing
-/// becomes durable between two steps, except in calls that wait for it.
+/// Runs the background work on demand, for deterministic tests and simulations. Nothing becomes durable
+/// between steps, except in calls that wait for it.
 #[derive(Clone)]
 pub struct Stepper {
     writer: Arc<Mutex<Writer>>,
@@ -68,18 +67,18 @@ pub struct Stepper {
 }
 
 impl Stepper {
-    /// Writes and syncs what is queued, as one group. False if there was nothing to do.
+    /// Writes and syncs the queued records as one group. Returns whether there were any.
     pub fn write(&self) -> bool {
         step(&self.writer)
     }
 
     /// Runs the background sync.
-    pub fn rest(&self) {
+    pub fn sync_background(&self) {
         sync(&self.syncer);
     }
 
-    /// Writes the snapshot that waits, deletes what is no longer needed. False if there was nothing to do.
-    pub fn keep_house(&self) -> bool {
+    /// Writes the pending snapshot and deletes obsolete files. Returns whether there was any work.
+    pub fn run_housekeeping(&self) -> bool {
         self.housekeeper.lock().unwrap_or_else(PoisonError::into_inner).step()
     }
 }
@@ -88,17 +87,17 @@ impl DiskStorage {
     pub(super) fn start(
         files: Arc<dyn Files>,
         owner: Owner,
-        numbers: Numbers,
+        numbers: FileNumbers,
         mut journal: Journal,
         (watermark, history): (Watermark, HistoryFile),
         state: StateFile,
         options: Options,
     ) -> Result<(Self, Option<Stepper>), StorageError> {
-        let system = |what| StorageError::io(what, files.path(""));
+        let io_error = |what| StorageError::io(what, files.path(""));
         let (progress, initial_snapshot) = (journal.progress(), journal.snapshot());
         let Options { mode, stepped, loss_window, .. } = options;
         let polled = mode == Durability::Process;
-        let shared = Arc::new(Shared::new(progress, !polled).map_err(system("creating an eventfd for"))?);
+        let shared = Arc::new(Shared::new(progress, !polled).map_err(io_error("creating an eventfd for"))?);
         shared.lock().garbage.extend(journal.take_garbage());
         shared.lock().is_snapshot_premature = journal.is_snapshot_premature();
         let segment = journal.end().segment;
@@ -120,19 +119,23 @@ impl DiskStorage {
         let housekeeper =
             Housekeeper { shared: Arc::clone(&shared), files: Arc::clone(&files), owner, numbers };
         let thread = |name: &str, worker: Box<dyn FnOnce() + Send>| {
-            thread::Builder::new().name(name.into()).spawn(worker).map_err(system("starting a thread for"))
+            thread::Builder::new().name(name.into()).spawn(worker).map_err(io_error("starting a thread for"))
         };
-        let writes = |writer| thread("wal", Box::new(move || run_writer(writer)));
-        let keeps_house = |keeper| thread("snapshots", Box::new(move || run_housekeeper(keeper)));
-        let by_hand = |writer| Some(Arc::new(Mutex::new(writer)));
-        let syncs = || {
+        let spawn_writer = |writer| thread("wal", Box::new(move || run_writer(writer)));
+        let spawn_housekeeper = |keeper| thread("snapshots", Box::new(move || run_housekeeper(keeper)));
+        let unthreaded = |writer| Some(Arc::new(Mutex::new(writer)));
+        let spawn_syncer = || {
             let (shared, syncer) = (Arc::clone(&shared), Arc::clone(&syncer));
             thread("wal-sync", Box::new(move || run_syncer(&shared, &syncer, loss_window / SYNCS_PER_WINDOW)))
         };
         let (threads, writer, housekeeper) = match (stepped, polled) {
-            (true, _) => (Vec::new(), by_hand(writer), Some(Arc::new(Mutex::new(housekeeper)))),
-            (false, true) => (vec![keeps_house(housekeeper)?, syncs()?], by_hand(writer), None),
-            (false, false) => (vec![writes(writer)?, keeps_house(housekeeper)?, syncs()?], None, None),
+            (true, _) => (Vec::new(), unthreaded(writer), Some(Arc::new(Mutex::new(housekeeper)))),
+            (false, true) => {
+                (vec![spawn_housekeeper(housekeeper)?, spawn_syncer()?], unthreaded(writer), None)
+            }
+            (false, false) => {
+                (vec![spawn_writer(writer)?, spawn_housekeeper(housekeeper)?, spawn_syncer()?], None, None)
+            }
         };
         let stepper = writer.clone().zip(housekeeper);
         let stepper =
@@ -166,7 +169,7 @@ impl DiskStorage {
         self.wait(|_| true)
     }
 
-    /// Waits until `ready` or the end.
+    /// Waits until `ready` returns true or the storage fails.
     fn wait(&self, ready: impl Fn(&Queue) -> bool) -> Result<(), StorageError> {
         let mut queue = self.shared.lock();
         loop {
@@ -190,18 +193,17 @@ impl DiskStorage {
         }
     }
 
-    /// Has a snapshot written.
-    fn keep(&self, snapshot: Source) -> Result<(), StorageError> {
+    fn queue_snapshot(&self, snapshot: Source) -> Result<(), StorageError> {
         let mut queue = self.shared.lock();
         if let Some(error) = &queue.failed {
             return Err(error.clone());
         }
         queue.snapshot = Some(snapshot);
-        self.shared.to_keep.notify_one();
+        self.shared.to_housekeep.notify_one();
         Ok(())
     }
 
-    /// Waits until all that is queued by now is done.
+    /// Waits for all commands that are queued now.
     fn flush(&self) -> Result<(), StorageError> {
         let queued = self.shared.lock().queued;
         self.wait(|queue| queue.done >= queued)
@@ -214,19 +216,19 @@ impl Storage for DiskStorage {
         self.state.save(&*self.files, view, last_normal_view).inspect_err(|e| self.shared.fail(e.clone()))
     }
 
-    fn save_member(&mut self, peer: ReplicaId, born: u32) -> Result<(), StorageError> {
+    fn save_member(&mut self, peer: ReplicaId, storage_id: u32) -> Result<(), StorageError> {
         self.wait(|_| true)?;
-        self.state.meet(&*self.files, peer, born).inspect_err(|e| self.shared.fail(e.clone()))
+        self.state.save_peer(&*self.files, peer, storage_id).inspect_err(|e| self.shared.fail(e.clone()))
     }
 
-    fn save_past(&mut self, past: &Past) -> Result<(), StorageError> {
+    fn save_past(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError> {
         self.wait(|_| true)?;
-        let from_log = (past.founding(), past.electorate());
+        let from_log = (meta.cluster_id(), meta.voters());
         if std::mem::replace(&mut self.saved, from_log) != from_log && self.workers.polled {
             // A power loss must not leave these without the ops that set them.
             self.flush_to_disk()?;
         }
-        past_file::write(&*self.files, past).inspect_err(|e| self.shared.fail(e.clone()))
+        meta_file::write(&*self.files, meta).inspect_err(|e| self.shared.fail(e.clone()))
     }
 
     fn save_history(&mut self, record: &HistoryRecord, sync: bool) {
@@ -271,7 +273,7 @@ impl Storage for DiskStorage {
         let install = Installation { view, keep, snapshot, entries: entries.to_vec(), done };
         self.shared.push(&mut self.shared.lock(), Command::Install(install));
         self.flush_to_disk()?;
-        let progress = result.recv().expect("an answer comes before the command counts as done")?;
+        let progress = result.recv().expect("the writer replies before it marks a command as done")?;
         (self.end, self.reported) = (progress.durable, progress.durable);
         Ok(())
     }
@@ -286,15 +288,15 @@ impl Storage for DiskStorage {
     }
 
     fn snapshot(&mut self, op: OpNumber, bytes: Bytes) -> Result<(), StorageError> {
-        self.keep(Source::Encoded(op, bytes))
+        self.queue_snapshot(Source::Encoded(op, bytes))
     }
 
     fn write_snapshot(&mut self, snapshot: Box<Snapshot>) -> Result<Option<Box<Snapshot>>, StorageError> {
-        self.keep(Source::State(snapshot)).map(|()| None)
+        self.queue_snapshot(Source::State(snapshot)).map(|()| None)
     }
 
     fn snapshot_failure(&mut self) -> Option<String> {
-        self.shared.lock().unwritten.take()
+        self.shared.lock().snapshot_error.take()
     }
 
     fn is_snapshot_premature(&self) -> bool {
@@ -350,7 +352,7 @@ fn sync(syncer: &Mutex<Syncer>) {
 }
 
 trait Worker {
-    /// False if there was nothing to do.
+    /// Returns whether there was any work.
     fn step(&mut self) -> bool;
     fn has_work(queue: &Queue) -> bool;
 }
@@ -383,7 +385,7 @@ fn run_writer(writer: Writer) {
 fn run_housekeeper(housekeeper: Housekeeper) {
     lower_thread_priority();
     let shared = Arc::clone(&housekeeper.shared);
-    run(&shared, &shared.to_keep, housekeeper);
+    run(&shared, &shared.to_housekeep, housekeeper);
 }
 
 /// Syncs each write at most `interval` after it was made, and sleeps while there is none.
@@ -403,8 +405,8 @@ fn run_syncer(shared: &Shared, syncer: &Mutex<Syncer>, interval: Duration) {
     }
 }
 
-/// Steps while there is work, then waits for more or the end.
-fn run<W: Worker>(shared: &Shared, bell: &Condvar, mut worker: W) {
+/// Runs a worker until the storage closes or fails.
+fn run<W: Worker>(shared: &Shared, condvar: &Condvar, mut worker: W) {
     /// A thread that panics must not leave the replica waiting.
     struct Guard<'a>(&'a Shared);
     impl Drop for Guard<'_> {
@@ -417,16 +419,16 @@ fn run<W: Worker>(shared: &Shared, bell: &Condvar, mut worker: W) {
         }
     }
     let _guard = Guard(shared);
-    let waits = |queue: &mut Queue| queue.failed.is_none() && !queue.closing && !W::has_work(queue);
+    let is_idle = |queue: &mut Queue| queue.failed.is_none() && !queue.closing && !W::has_work(queue);
     loop {
         while worker.step() {}
-        let queue = bell.wait_while(shared.lock(), waits).unwrap_or_else(PoisonError::into_inner);
+        let queue = condvar.wait_while(shared.lock(), is_idle).unwrap_or_else(PoisonError::into_inner);
         if queue.failed.is_some() || queue.closing && !W::has_work(&queue) {
             return;
         }
     }
 }
 
-fn wait<'a>(bell: &Condvar, queue: MutexGuard<'a, Queue>) -> MutexGuard<'a, Queue> {
-    bell.wait(queue).unwrap_or_else(PoisonError::into_inner)
+fn wait<'a>(condvar: &Condvar, queue: MutexGuard<'a, Queue>) -> MutexGuard<'a, Queue> {
+    condvar.wait(queue).unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,7 +3,7 @@
 //! It is one sector, which the writer overwrites: a magic number, the ID of the timeline, the [`History`] and a CRC-32C.
 
 use crate::storage::StorageError;
-use crate::storage::files::{FileWriter, Files, read_if_there, write_whole};
+use crate::storage::files::{FileWriter, Files, read_if_exists, write_atomic};
 use crate::wire::history::{History, Timeline};
 
 pub(super) const FILE: &str = "history";
@@ -48,7 +48,7 @@ impl HistoryFile {
         timeline: Timeline,
         warnings: &mut Vec<String>,
     ) -> Result<(Self, History), StorageError> {
-        let stored = read_if_there(files, FILE)?.map(|bytes| HistoryRecord::parse(&bytes));
+        let stored = read_if_exists(files, FILE)?.map(|bytes| HistoryRecord::parse(&bytes));
         if stored == Some(None) {
             warnings.push(format!(
                 "{} is damaged, and will be rebuilt from the other replicas",
@@ -60,7 +60,7 @@ impl HistoryFile {
                 timeline: timeline.id,
                 history: History { committed: timeline.start, ..History::default() },
             });
-        Ok((Self(write_whole(files, FILE, &[&record.encode()])?), record.history))
+        Ok((Self(write_atomic(files, FILE, &[&record.encode()])?), record.history))
     }
 
     pub(super) fn write(

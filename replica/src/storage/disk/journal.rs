@@ -1,5 +1,4 @@
-//! The log on disk, written by one caller at a time: batches are gathered and become durable with
-//! [`Journal::commit`]. Knows nothing of threads.
+//! The single-threaded WAL writer. Appended batches become durable with [`Journal::commit`].
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -7,71 +6,71 @@ use std::sync::Arc;
 use electrode::types::{OpNumber, View};
 
 use super::appender::Appender;
-use super::ledger::{Ledger, Span};
 use super::record::{self, Install};
 use super::replay::Replayed;
 use super::segment;
 use super::snapshot_file::{self, SnapshotRef};
 use super::staging::Incoming;
+use super::wal_index::{Span, WalIndex};
 use super::watermark::Position;
-use super::{Numbers, Options, Owner, Placed};
+use super::{BatchLocation, FileNumbers, Options, Owner};
 use crate::core::log::LogEntry;
-use crate::storage::files::{Files, Unsynced, write_whole};
+use crate::storage::files::{Files, Unsynced, write_atomic};
 use crate::storage::{Durability, Progress, StorageError};
 
 pub(super) struct Journal {
     files: Arc<dyn Files>,
     owner: Owner,
-    numbers: Numbers,
-    ledger: Ledger<Placed>,
-    /// Numbers of all segments, in a row; the last one is written to.
+    numbers: FileNumbers,
+    index: WalIndex<BatchLocation>,
+    /// The consecutive numbers of all segments. The last one is being written.
     segments: VecDeque<u64>,
     options: Options,
     appender: Appender,
     salt: u32,
     /// The snapshot, and the segment whose record refers to it.
     snapshot: Option<(SnapshotRef, u64)>,
-    /// Sum of [`Placed::replay_bytes`] over the batches after the snapshot.
+    /// Sum of [`BatchLocation::replay_bytes`] over the batches after the snapshot.
     replay_bytes: u64,
-    /// Snapshot files that the next sync makes superfluous.
+    /// Snapshot files that become obsolete with the next sync.
     replaced: Vec<String>,
     garbage: Vec<String>,
 }
 
 impl Journal {
-    /// The first segment of a new log.
+    /// Creates the first segment of a new log.
     pub(super) fn create(files: &dyn Files, owner: Owner) -> Result<(), StorageError> {
         let header = segment::header(owner, 1, fastrand::u32(..), OpNumber(0));
-        write_whole(files, &segment::name(1), &[&header]).map(drop)
+        write_atomic(files, &segment::name(1), &[&header]).map(drop)
     }
 
-    /// Goes on behind what was read. The last segment is written again: if its last fsync failed, the page
-    /// cache may show what is not on disk (D5), and a torn end goes away with it.
+    /// Continues a replayed log. This rewrites the last segment, because after a failed fsync the page cache
+    /// may hold data that is not on disk (D5). It also removes a torn tail.
     pub(super) fn resume(
         files: Arc<dyn Files>,
         owner: Owner,
-        numbers: Numbers,
+        numbers: FileNumbers,
         replayed: Replayed,
         options: Options,
     ) -> Result<(Self, Vec<LogEntry>), StorageError> {
-        let Replayed { segments, last, ledger, snapshot, .. } = replayed;
+        let Replayed { segments, last, index, snapshot, .. } = replayed;
         let current = *segments.back().expect("a log has a segment");
-        let file = write_whole(&*files, &segment::name(current), &[&last.bytes[..last.good]])?;
-        let mut placed = Ledger::of_snapshot(ledger.base());
+        let file = write_atomic(&*files, &segment::name(current), &[&last.bytes[..last.valid_bytes]])?;
+        let mut locations = WalIndex::after_snapshot(index.base());
         let mut log = Vec::new();
-        for (entry, place) in ledger.into_spans() {
-            placed.stage(place).expect("it was in order");
+        for (entry, location) in index.into_spans() {
+            locations.stage(location).expect("replay checked the order");
             log.push(entry);
         }
         let mut journal = Self {
             files,
             owner,
             numbers,
-            replay_bytes: replay_bytes(&placed),
-            ledger: placed,
+            replay_bytes: replay_bytes(&locations),
+            index: locations,
             segments,
             options,
-            appender: Appender::new(file, &last.bytes[..last.good], options),
+            appender: Appender::new(file, &last.bytes[..last.valid_bytes], options),
             salt: last.salt,
             snapshot,
             replaced: Vec::new(),
@@ -81,10 +80,10 @@ impl Journal {
         Ok((journal, log))
     }
 
-    /// What is on disk, if all is synced.
+    /// Returns the progress, assuming that all records are committed.
     pub(super) fn progress(&self) -> Progress {
         Progress {
-            durable: self.ledger.end(),
+            durable: self.index.end(),
             snapshot: self.snapshot.map_or(OpNumber(0), |(snapshot, _)| snapshot.op),
         }
     }
@@ -98,20 +97,20 @@ impl Journal {
         self.snapshot.is_some_and(|(snapshot, _)| self.replay_bytes < snapshot.bytes)
     }
 
-    /// Files that nothing on disk refers to any more, the oldest first; they must be removed in this order.
+    /// Takes the names of obsolete files. They must be removed in this order, the oldest first.
     pub(super) fn take_garbage(&mut self) -> Vec<String> {
         std::mem::take(&mut self.garbage)
     }
 
     pub(super) fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
-        let placed = Placed::new(entry, self.current());
-        self.ledger.append(placed)?;
-        self.replay_bytes += placed.replay_bytes;
+        let location = BatchLocation::new(entry, self.current());
+        self.index.append(location)?;
+        self.replay_bytes += location.replay_bytes;
         self.put(|to, salt, synced| record::put_entry(to, salt, synced, entry, false))
     }
 
-    /// See [`crate::storage::Storage::install`]; durable after the next sync. The records form one unit: a
-    /// reader that finds only a part takes none of it.
+    /// See [`crate::storage::Storage::install`]. It is durable after the next commit. Replay ignores an
+    /// installation unless all its records are present.
     pub(super) fn install(
         &mut self,
         view: View,
@@ -119,16 +118,16 @@ impl Journal {
         snapshot: Option<(OpNumber, Incoming)>,
         entries: &[LogEntry],
     ) -> Result<(), StorageError> {
-        // One that is not newer than ours says nothing new.
-        let snapshot = snapshot.filter(|(op, _)| *op > self.ledger.base());
+        let snapshot = snapshot.filter(|(op, _)| *op > self.index.base());
         let (covered, segment) = (snapshot.as_ref().map(|(op, _)| *op), self.current());
-        let base = covered.unwrap_or(self.ledger.base());
+        let base = covered.unwrap_or(self.index.base());
         let entries = || entries.iter().filter(|entry| entry.last > base);
-        let placed = entries().map(|entry| Placed::new(entry, segment));
-        // A batch that `keep` parts is gone whole. The reader may no longer see it, so it is told.
-        let keep = self.ledger.install(keep, covered, placed.clone())?;
+        let locations = entries().map(|entry| BatchLocation::new(entry, segment));
+        // A batch that straddles `keep` is dropped whole. The record stores the adjusted op, because that
+        // batch's segment may be deleted before a replay.
+        let keep = self.index.install(keep, covered, locations.clone())?;
         // Truncated batches still count, because they stay in their segments.
-        self.replay_bytes += placed.map(|placed| placed.replay_bytes).sum::<u64>();
+        self.replay_bytes += locations.map(|locations| locations.replay_bytes).sum::<u64>();
         // The file takes effect with the record that refers to it.
         let snapshot = snapshot
             .map(|(op, incoming)| match incoming {
@@ -144,22 +143,21 @@ impl Journal {
             self.put(|to, salt, synced| record::put_entry(to, salt, synced, entry, true))?;
         }
         if let Some(snapshot) = snapshot {
-            self.refer_to(snapshot);
+            self.set_snapshot(snapshot);
         }
         Ok(())
     }
 
-    /// A snapshot of this log has been written: from the next sync on it takes the place of the log up to its
-    /// op.
+    /// Records a snapshot of this log whose file is complete. From the next commit on, it replaces the log up to its op.
     pub(super) fn adopt(&mut self, snapshot: SnapshotRef) -> Result<(), StorageError> {
-        if snapshot.op <= self.ledger.base() || self.ledger.end() < snapshot.op {
-            // An installation came between.
+        if snapshot.op <= self.index.base() || self.index.end() < snapshot.op {
+            // An installation has superseded the snapshot.
             self.garbage.push(snapshot_file::name(snapshot.number));
             return Ok(());
         }
-        self.ledger.snapshot(snapshot.op);
+        self.index.snapshot(snapshot.op);
         self.put(|to, salt, synced| record::put_snapshot(to, salt, synced, snapshot))?;
-        self.refer_to(snapshot);
+        self.set_snapshot(snapshot);
         Ok(())
     }
 
@@ -189,8 +187,8 @@ impl Journal {
         StorageError::io(what, self.files.path(&segment::name(self.current())))
     }
 
-    fn refer_to(&mut self, snapshot: SnapshotRef) {
-        self.replay_bytes = replay_bytes(&self.ledger);
+    fn set_snapshot(&mut self, snapshot: SnapshotRef) {
+        self.replay_bytes = replay_bytes(&self.index);
         if let Some((old, _)) = self.snapshot.replace((snapshot, self.current())) {
             self.replaced.push(snapshot_file::name(old.number));
         }
@@ -205,31 +203,30 @@ impl Journal {
     fn begin_segment(&mut self) -> Result<(), StorageError> {
         let number = self.current() + 1;
         let salt = fastrand::u32(..);
-        let header = segment::header(self.owner, number, salt, self.ledger.end());
+        let header = segment::header(self.owner, number, salt, self.index.end());
         let unsynced = Unsynced(Arc::clone(&self.files));
         let files: &dyn Files = if self.options.mode == Durability::Disk { &*self.files } else { &unsynced };
-        self.appender.switch_to(write_whole(files, &segment::name(number), &[&header])?, &header);
+        self.appender.switch_to(write_atomic(files, &segment::name(number), &[&header])?, &header);
         self.salt = salt;
         self.segments.push_back(number);
         Ok(())
     }
 
-    /// A segment is needed while it, or one before it, holds a batch of the log or the record that refers to
-    /// the snapshot.
+    /// Marks the segments before both the first live batch and the snapshot's record as garbage.
     fn find_obsolete(&mut self) {
-        let of_log = self.ledger.front().map_or(self.current(), |placed| placed.segment);
-        let of_snapshot = self.snapshot.map_or(self.current(), |(_, segment)| segment);
-        while self.segments.front().is_some_and(|&oldest| oldest < of_log.min(of_snapshot)) {
+        let log_segment = self.index.front().map_or(self.current(), |location| location.segment);
+        let snapshot_segment = self.snapshot.map_or(self.current(), |(_, segment)| segment);
+        while self.segments.front().is_some_and(|&oldest| oldest < log_segment.min(snapshot_segment)) {
             self.garbage.extend(self.segments.pop_front().map(segment::name));
         }
     }
 }
 
-fn replay_bytes(ledger: &Ledger<Placed>) -> u64 {
-    ledger.iter().map(|placed| placed.replay_bytes).sum()
+fn replay_bytes(index: &WalIndex<BatchLocation>) -> u64 {
+    index.iter().map(|location| location.replay_bytes).sum()
 }
 
-impl Span for Placed {
+impl Span for BatchLocation {
     fn ops(&self) -> (OpNumber, OpNumber) {
         (self.first, self.last)
     }

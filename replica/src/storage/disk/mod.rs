@@ -1,48 +1,47 @@
-//! Durability `disk`: log and snapshots on disk. Durability `process` writes the same files and syncs the log in the background.
+//! The write-ahead log (WAL) and snapshots of durability `disk`. Durability `process` writes the same files,
+//! and syncs the log in the background.
 //!
 //! # Files
 //!
 //! | name | |
 //! |---|---|
-//! | `replica.json` | the state (D3) |
+//! | `replica.json` | views and incarnation (D3) |
 //! | `past.json`, `starts.json` | incarnations and start IDs (D7) |
 //! | `history` | what is known to be committed (D17) |
 //! | `watermark` | how much of the log may have been acknowledged (D10) |
-//! | `wal-N` | segments of the log, in a row; only the last one grows, a new one is begun at 16 MiB |
-//! | `snapshot-N` | the snapshot that the log refers to last |
+//! | `wal-N` | consecutive log segments; only the last one grows, up to 16 MiB |
+//! | `snapshot-N` | the snapshot that the log last referred to |
 //! | `*.damaged-N` | unusable files, set aside for the operator |
 //! | `*.new` | not finished; removed at start |
 //!
-//! # The log is a list of changes
+//! # Records
 //!
-//! Records are only appended, and never change. A record is a batch, a note that a snapshot of this log
-//! is on disk, or an *installation*: how many ops to keep, the snapshot that goes with it, and the batches that
-//! follow. An installation counts only with all its records, so there is no moment between the old log and the
-//! new one (U6, P7), and its snapshot file, which was written before, has no effect without them. Segments are
-//! deleted from the oldest on, once a snapshot covers what they hold.
+//! The log is append-only. A record is a batch, a reference to a stored snapshot, or an *installation*, which
+//! replaces the log's suffix: the last op to keep, an optional snapshot, and the batches that follow. An
+//! installation and its snapshot file take effect only if all its records are present, so it is atomic (U6,
+//! P7). Segments are deleted oldest first, once a snapshot covers them.
 //!
 //! With durability `disk`, the last segment is preallocated: padding follows its records, and later records overwrite it. Versions
 //! 0.1.0 and 0.1.1 cut the padding off as a torn tail.
 //!
-//! # What a crash may leave
+//! # Crash recovery
 //!
-//! Records are gathered, written and synced as a group; the next group begins after the sync. Each record says
-//! how much of its segment was synced when it was written. So after a crash the reader can tell two things
-//! apart that look alike: the torn end of a group that was never acknowledged, which is cut off, and damage to
-//! what had been acknowledged, with which a replica must not start. At the end of the log the watermark tells them apart. A
-//! replica whose log is shorter than its watermark, or may be, recovers from the others before it votes (D10).
+//! Records are written and synced in groups, one group at a time. Each record stores how much of its segment
+//! was synced when it was written. Replay can thus distinguish the torn tail of an unacknowledged group,
+//! which it truncates, from damage to acknowledged records, which prevents a start. For the last group, the
+//! watermark decides. A replica whose log is or may be shorter than its watermark recovers from the others
+//! before it votes (D10).
 //!
-//! # What fails, stays failed (D5)
+//! # I/O errors are permanent (D5)
 //!
-//! After a failed write or fsync nobody knows what is on disk, and a second fsync may succeed without having
-//! written anything. The storage returns that error for ever; the replica stops. For the same reason the
-//! last segment is written anew at the next start: what a read shows need not be on disk.
+//! After a failed write or fsync, the contents of the disk are unknown, and a second fsync may succeed
+//! without writing anything. The storage therefore keeps returning the error, and the replica stops. For the
+//! same reason, the next start rewrites the last segment, because reads may return data that is not on disk.
 
 mod appender;
 mod handle;
 mod history;
 mod journal;
-mod ledger;
 mod open;
 mod queue;
 mod record;
@@ -51,6 +50,7 @@ mod segment;
 mod snapshot_file;
 mod staging;
 mod syncer;
+mod wal_index;
 mod watermark;
 mod worker;
 
@@ -65,14 +65,14 @@ use electrode::types::{OpNumber, ReplicaId};
 
 pub use handle::Stepper;
 pub use history::HistoryRecord;
-pub(super) use open::{Found, open};
+pub(super) use open::{FoundLog, open};
 
 use super::files::Files;
 use super::{Durability, LOSS_WINDOW_DEFAULT, StorageError};
 use crate::core::identity::Entropy;
 use crate::core::log::LogEntry;
 
-/// Whose files these are.
+/// The replica and configuration that the files belong to.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(super) struct Owner {
     pub(super) id: ReplicaId,
@@ -81,7 +81,7 @@ pub(super) struct Owner {
 
 /// A batch, and the segment that holds it.
 #[derive(Copy, Clone, Debug)]
-struct Placed {
+struct BatchLocation {
     first: OpNumber,
     last: OpNumber,
     segment: u64,
@@ -89,7 +89,7 @@ struct Placed {
     replay_bytes: u64,
 }
 
-impl Placed {
+impl BatchLocation {
     /// The record header and the index entries of a batch.
     const OVERHEAD_BYTES: u64 = 256;
 
@@ -99,11 +99,11 @@ impl Placed {
     }
 }
 
-/// Numbers for snapshot files, none given out twice.
+/// Allocates unique numbers for snapshot files.
 #[derive(Clone, Debug)]
-struct Numbers(Arc<AtomicU64>);
+struct FileNumbers(Arc<AtomicU64>);
 
-impl Numbers {
+impl FileNumbers {
     fn after(last: u64) -> Self {
         Self(Arc::new(AtomicU64::new(last)))
     }
@@ -145,7 +145,7 @@ impl Options {
     }
 }
 
-/// Whether there are files of a log.
+/// Returns whether the directory has a WAL segment.
 pub(super) fn has_log(files: &dyn Files) -> Result<bool, StorageError> {
     let names = files.list().map_err(StorageError::io("listing", files.path("")))?;
     Ok(names.iter().any(|name| segment::number(name).is_some()))

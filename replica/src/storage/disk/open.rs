@@ -11,14 +11,14 @@ use super::journal::Journal;
 use super::replay::{self, Replayed};
 use super::staging::Incoming;
 use super::watermark::{self, Watermark};
-use super::{Numbers, Options, Owner, segment, snapshot_file, syncer};
+use super::{FileNumbers, Options, Owner, segment, snapshot_file, syncer};
 use crate::core::LogState;
-use crate::storage::files::{Files, UNFINISHED, remove_in_order, write_whole};
+use crate::storage::files::{Files, UNFINISHED, remove_in_order, write_atomic};
 use crate::storage::state_file::{self, StateFile};
-use crate::storage::{Durability, Empty, Opened, Persisted, Salvaged, StorageError, past_file};
+use crate::storage::{Durability, IfEmpty, Opened, Persisted, Salvaged, StorageError, meta_file};
 
-/// What can be read of a log.
-pub(in crate::storage) struct Found {
+/// The readable part of a log.
+pub(in crate::storage) struct FoundLog {
     /// `None`: no segment can be used.
     replayed: Option<Replayed>,
     /// A readable snapshot file that reaches further than the damaged log, and is installed on top of it.
@@ -27,7 +27,7 @@ pub(in crate::storage) struct Found {
     pub(in crate::storage) warnings: Vec<String>,
 }
 
-impl Found {
+impl FoundLog {
     /// Reads the log that `incarnation` wrote last, and changes nothing. Damage before the tail is an error, unless `salvage` is set.
     pub(in crate::storage) fn read(
         files: &dyn Files,
@@ -70,7 +70,7 @@ impl Found {
 
     fn salvage(files: &dyn Files, owner: Owner, damage: &str) -> Result<Self, StorageError> {
         let prefix = replay::valid_prefix(files, owner)?;
-        let end = prefix.as_ref().map_or(OpNumber(0), |prefix| prefix.ledger.end());
+        let end = prefix.as_ref().map_or(OpNumber(0), |prefix| prefix.index.end());
         let orphan = snapshot_file::newest(files, owner)?.filter(|(op, _)| *op > end);
         let end = orphan.as_ref().map_or(end, |(op, _)| *op);
         let warning = format!("{damage}; the log is readable only up to op {end}");
@@ -86,7 +86,7 @@ impl Found {
             return Ok((self.orphan, Vec::new()));
         };
         let snapshot = replayed.read_snapshot(files, owner)?;
-        Ok((snapshot, replayed.ledger.into_spans().into_iter().map(|(entry, _)| entry).collect()))
+        Ok((snapshot, replayed.index.into_spans().into_iter().map(|(entry, _)| entry).collect()))
     }
 }
 
@@ -94,30 +94,30 @@ impl Found {
 pub(in crate::storage) fn open(
     files: Arc<dyn Files>,
     owner: Owner,
-    empty: Empty,
+    if_empty: IfEmpty,
     options: Options,
 ) -> Result<(Opened, Option<Stepper>), StorageError> {
     let (Owner { id, config_hash }, mode) = (owner, options.mode);
-    let stored = StateFile::find(&*files, mode, id, config_hash, empty)?;
-    let mut past = past_file::read(&*files)?;
-    let before = stored.as_ref().map_or(0, |stored| stored.persisted().incarnation);
-    let Found { replayed, orphan, state: log_state, mut warnings } = if stored.is_some() {
-        Found::read(&*files, owner, before, options.lost_power)?
+    let stored = StateFile::find(&*files, mode, id, config_hash, if_empty)?;
+    let mut meta = meta_file::read(&*files)?;
+    let last_incarnation = stored.as_ref().map_or(0, |stored| stored.persisted().incarnation);
+    let FoundLog { replayed, orphan, state: log_state, mut warnings } = if stored.is_some() {
+        FoundLog::read(&*files, owner, last_incarnation, options.lost_power)?
     } else {
         // An interrupted first start may have left an empty log.
         let replayed = replay::replay(&*files, owner)?;
         if replayed.as_ref().is_some_and(|replayed| !replayed.is_empty()) {
             return Err(StorageError::OrphanLog { path: files.path("") });
         }
-        Found { replayed, orphan: None, state: LogState::Intact, warnings: Vec::new() }
+        FoundLog { replayed, orphan: None, state: LogState::Intact, warnings: Vec::new() }
     };
 
     remove_matching(&*files, is_unfinished)?;
     let log_state = if options.lost_power { LogState::Incomplete } else { log_state };
     // The loss is recorded before the repair removes its evidence.
-    if log_state != LogState::Intact && stored.as_ref().is_some_and(StateFile::has_lived) {
-        past.degrade_log(log_state);
-        past_file::write(&*files, &past)?;
+    if log_state != LogState::Intact && stored.as_ref().is_some_and(StateFile::has_saved_view) {
+        meta.degrade_log(log_state);
+        meta_file::write(&*files, &meta)?;
     }
     if log_state != LogState::Intact || replayed.is_none() {
         let names = set_aside(&*files, replayed.as_ref())?;
@@ -139,7 +139,7 @@ pub(in crate::storage) fn open(
         false => replayed.read_snapshot(&*files, owner)?,
     };
     let current = replayed.snapshot.map(|(snapshot, _)| snapshot.number);
-    let numbers = Numbers::after(
+    let numbers = FileNumbers::after(
         list(&*files)?.iter().filter_map(|name| snapshot_file::number(name)).max().unwrap_or(0),
     );
     let (mut journal, mut log) =
@@ -162,8 +162,15 @@ pub(in crate::storage) fn open(
     }
 
     // After the log, so that an interrupted first start can be repeated.
-    let (mut state, first_life) =
-        StateFile::begin_life(&*files, mode, id, config_hash, stored, empty, (&past, options.entropy))?;
+    let (mut state, is_first_start) = StateFile::begin_incarnation(
+        &*files,
+        mode,
+        id,
+        config_hash,
+        stored,
+        if_empty,
+        (&meta, options.entropy),
+    )?;
     let Persisted { view, last_normal_view, incarnation, .. } = *state.persisted();
     if last_normal_view < installed {
         // The replica crashed between an installation and the state that follows it. The view must be durable before the
@@ -171,13 +178,14 @@ pub(in crate::storage) fn open(
         state.save(&*files, view.max(installed), installed)?;
     }
     let persisted = state.persisted().clone();
-    let mut past = past_file::begin_life(&*files, past, before, &persisted, options.entropy)?;
-    let (history_file, history) = HistoryFile::open(&*files, *past.timeline, &mut warnings)?;
-    *past.history = history;
+    let mut meta =
+        meta_file::begin_incarnation(&*files, meta, last_incarnation, &persisted, options.entropy)?;
+    let (history_file, history) = HistoryFile::open(&*files, *meta.timeline, &mut warnings)?;
+    *meta.history = history;
     let watermark = Watermark::create(&*files, incarnation, journal.end())?;
     let (storage, stepper) =
         DiskStorage::start(files, owner, numbers, journal, (watermark, history_file), state, options)?;
-    let opened = Opened::new(Box::new(storage), first_life, persisted, past);
+    let opened = Opened::new(Box::new(storage), is_first_start, persisted, meta);
     Ok((Opened { log, snapshot, warnings, ..opened }, stepper))
 }
 
@@ -210,25 +218,25 @@ fn set_aside(files: &dyn Files, kept: Option<&Replayed>) -> Result<Vec<String>, 
     }
     if let Some(kept) = kept.filter(|kept| kept.last.torn.is_some()) {
         let copy = free_name(&segment::name(kept.end().segment));
-        write_whole(files, &copy, &[&kept.last.bytes])?;
+        write_atomic(files, &copy, &[&kept.last.bytes])?;
         preserved.push(copy);
     }
     Ok(preserved)
 }
 
 fn is_unfinished(name: &str) -> bool {
-    name.strip_suffix(UNFINISHED).is_some_and(|of| {
+    name.strip_suffix(UNFINISHED).is_some_and(|base| {
         [
             state_file::FILE,
-            past_file::FILE,
-            past_file::STARTS_FILE,
+            meta_file::FILE,
+            meta_file::STARTS_FILE,
             history::FILE,
             watermark::FILE,
             watermark::LEGACY_FILE,
         ]
-        .contains(&of)
-            || segment::number(of).is_some()
-            || snapshot_file::number(of).is_some()
+        .contains(&base)
+            || segment::number(base).is_some()
+            || snapshot_file::number(base).is_some()
     })
 }
 

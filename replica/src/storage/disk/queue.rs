@@ -1,4 +1,4 @@
-//! What the replica and the threads behind it share: work to do, work done.
+//! The work queue between the replica and the storage's background threads.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::Sender;
@@ -13,7 +13,7 @@ use crate::core::log::LogEntry;
 use crate::platform::EventFd;
 use crate::storage::{Progress, StorageError};
 
-/// Payload bytes that may wait for the disk; beyond them the replica waits too.
+/// The limit on queued payload bytes. Beyond it, the replica blocks.
 pub(super) const QUEUED_BYTES_MAX: usize = 64 << 20;
 
 /// Work for the writer, in order.
@@ -24,7 +24,7 @@ pub(super) enum Command {
     History { record: super::HistoryRecord, sync: bool },
 }
 
-/// [`crate::storage::Storage::install`], and who waits for it.
+/// The arguments of [`crate::storage::Storage::install`], and its reply channel.
 pub(super) struct Installation {
     pub(super) view: View,
     pub(super) keep: OpNumber,
@@ -33,41 +33,40 @@ pub(super) struct Installation {
     pub(super) done: Sender<Result<Progress, StorageError>>,
 }
 
-/// Under the lock.
 pub(super) struct Queue {
     pub(super) commands: VecDeque<Command>,
     /// Payload bytes in `commands`.
     pub(super) bytes: usize,
-    /// Commands that ever were queued, and of them those that are done.
+    /// The total numbers of queued and of completed commands.
     pub(super) queued: u64,
     pub(super) done: u64,
     pub(super) progress: Progress,
     pub(super) is_snapshot_premature: bool,
     pub(super) failed: Option<StorageError>,
-    /// A snapshot that waits to be written; a newer one takes its place.
+    /// The next snapshot to write. A newer one replaces it.
     pub(super) snapshot: Option<Source>,
-    /// Why the last one could not be written, until that is told.
-    pub(super) unwritten: Option<String>,
+    /// Why the last snapshot could not be written, until that is reported.
+    pub(super) snapshot_error: Option<String>,
     /// Files to be removed, in order.
     pub(super) garbage: VecDeque<String>,
     pub(super) backlog: Backlog,
     pub(super) closing: bool,
     /// Whether the descriptor is readable.
-    news: bool,
+    is_signalled: bool,
 }
 
-/// The queue, its lock and its bells.
+/// The queue with its lock and condition variables.
 pub(super) struct Shared {
     queue: Mutex<Queue>,
-    /// Work for the writer.
+    /// Signalled when commands are queued.
     pub(super) to_write: Condvar,
-    /// A snapshot to write, files to delete.
-    pub(super) to_keep: Condvar,
-    /// Writes wait for a background sync.
+    /// Signalled when there is a snapshot to write or a file to delete.
+    pub(super) to_housekeep: Condvar,
+    /// Signalled when writes need a background sync.
     pub(super) to_sync: Condvar,
-    /// Work is done.
+    /// Signalled when commands complete.
     pub(super) done: Condvar,
-    /// Readable when there is news, if anybody waits for it.
+    /// Readable after progress or a failure. `None` if the replica's thread writes the log itself.
     pub(super) fd: Option<EventFd>,
 }
 
@@ -82,7 +81,7 @@ impl Queue {
 }
 
 impl Shared {
-    pub(super) fn new(progress: Progress, tells: bool) -> std::io::Result<Self> {
+    pub(super) fn new(progress: Progress, has_writer: bool) -> std::io::Result<Self> {
         Ok(Self {
             queue: Mutex::new(Queue {
                 commands: VecDeque::new(),
@@ -93,33 +92,32 @@ impl Shared {
                 is_snapshot_premature: false,
                 failed: None,
                 snapshot: None,
-                unwritten: None,
+                snapshot_error: None,
                 garbage: VecDeque::new(),
                 backlog: Backlog::default(),
                 closing: false,
-                news: false,
+                is_signalled: false,
             }),
             to_write: Condvar::new(),
-            to_keep: Condvar::new(),
+            to_housekeep: Condvar::new(),
             to_sync: Condvar::new(),
             done: Condvar::new(),
-            fd: tells.then(EventFd::new).transpose()?,
+            fd: has_writer.then(EventFd::new).transpose()?,
         })
     }
 
-    /// A poisoned lock is no obstacle: nothing under it is ever half changed.
+    /// Ignores poisoning, because the queue is never left inconsistent.
     pub(super) fn lock(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Everyone who waits looks again.
     pub(super) fn wake_all(&self) {
-        for bell in [&self.to_write, &self.to_keep, &self.to_sync, &self.done] {
-            bell.notify_all();
+        for condvar in [&self.to_write, &self.to_housekeep, &self.to_sync, &self.done] {
+            condvar.notify_all();
         }
     }
 
-    /// Puts a command behind the others.
+    /// Queues a command and wakes the writer.
     pub(super) fn push(&self, queue: &mut Queue, command: Command) {
         queue.push(command);
         self.wake_writer();
@@ -131,42 +129,43 @@ impl Shared {
         }
     }
 
-    /// Has files deleted, in order.
+    /// Queues files for deletion, in order.
     pub(super) fn delete(&self, queue: &mut Queue, names: Vec<String>) {
         if !names.is_empty() {
             queue.garbage.extend(names);
-            self.to_keep.notify_one();
+            self.to_housekeep.notify_one();
         }
     }
 
-    /// Whether a thread writes the log: it takes a system call to wake somebody, also where nobody sleeps.
+    /// Returns whether a separate thread writes the log. If not, callers skip notifications, which cost a
+    /// system call even without waiters.
     pub(super) fn has_writer(&self) -> bool {
         self.fd.is_some()
     }
 
     /// Makes the descriptor readable.
-    pub(super) fn tell(&self, queue: &mut Queue) {
-        if let Some(fd) = self.fd.as_ref().filter(|_| !queue.news) {
-            queue.news = true;
+    pub(super) fn signal(&self, queue: &mut Queue) {
+        if let Some(fd) = self.fd.as_ref().filter(|_| !queue.is_signalled) {
+            queue.is_signalled = true;
             fd.signal().expect("the counter was zero");
         }
     }
 
-    /// The storage ends here (D5). The first error is the one that is told.
+    /// Fails the storage permanently (D5). Only the first error is reported.
     pub(super) fn fail(&self, error: StorageError) {
         let mut queue = self.lock();
         queue.failed.get_or_insert(error);
         queue.commands.clear();
         queue.snapshot = None;
-        self.tell(&mut queue);
+        self.signal(&mut queue);
         self.wake_all();
     }
 
-    /// What is on disk; the descriptor is not readable any more.
+    /// Returns the progress, and clears the descriptor.
     pub(super) fn poll(&self) -> Result<Progress, StorageError> {
         let mut queue = self.lock();
-        if let Some(fd) = self.fd.as_ref().filter(|_| queue.news) {
-            queue.news = false;
+        if let Some(fd) = self.fd.as_ref().filter(|_| queue.is_signalled) {
+            queue.is_signalled = false;
             fd.take().expect("the counter was one");
         }
         queue.failed.clone().map_or(Ok(queue.progress), Err)

@@ -1,7 +1,6 @@
-//! One record of the log, as bytes: a header with a checksum of its own, then a body.
+//! The encoding of a WAL record: a header and a body, each with a checksum.
 //!
-//! Both checksums start from the segment's salt, which no client knows. Bytes inside a payload that look like
-//! a record are therefore none.
+//! Both checksums are seeded with the segment's salt, which clients do not know, so a payload cannot forge a record.
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, View};
@@ -13,12 +12,12 @@ use crate::core::log::LogEntry;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"ElR1");
 
-/// A batch behind the log.
+/// A batch that is appended to the log.
 const KIND_ENTRY: u8 = 1;
 /// Begins an installation; [`Install::entries`] records of kind `KIND_STAGED` belong to it.
 const KIND_INSTALL: u8 = 2;
 const KIND_STAGED: u8 = 3;
-/// A snapshot of this log is on disk.
+/// A reference to a stored snapshot of this log.
 const KIND_SNAPSHOT: u8 = 4;
 
 #[repr(C)]
@@ -32,9 +31,9 @@ struct Header {
     view: U64,
     first: U64,
     last: U64,
-    /// Length of the segment that was synced when this was written: proof that all before it was on disk.
+    /// The synced length of the segment when this record was written.
     synced: U64,
-    /// Of all before.
+    /// Covers the preceding fields.
     crc: U32,
 }
 
@@ -59,18 +58,18 @@ struct SnapshotBody {
     crc: U32,
 }
 
-/// Beginning of an installation.
+/// The first record of an installation, which replaces the log's suffix.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(super) struct Install {
-    /// The log is that of this view.
+    /// The view that the new log belongs to.
     pub(super) view: View,
     pub(super) keep: OpNumber,
     pub(super) snapshot: Option<SnapshotRef>,
-    /// Records that follow and belong to it: without all of them it did not happen.
+    /// The number of batch records that follow. The installation takes effect only with all of them.
     pub(super) entries: u64,
 }
 
-/// What a record says.
+/// A decoded record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Record {
     Entry(LogEntry),
@@ -86,7 +85,7 @@ pub(super) fn put_entry(to: &mut Vec<u8>, salt: u32, synced: u64, entry: &LogEnt
     put(to, salt, synced, kind, (view.0, first.0, last.0), payload);
 }
 
-/// Appends the beginning of an installation to `to`.
+/// Appends the first record of an installation to `to`.
 pub(super) fn put_install(to: &mut Vec<u8>, salt: u32, synced: u64, install: &Install) {
     let body = InstallBody {
         keep: install.keep.0.into(),
@@ -96,7 +95,7 @@ pub(super) fn put_install(to: &mut Vec<u8>, salt: u32, synced: u64, install: &In
     put(to, salt, synced, KIND_INSTALL, (install.view.0, 0, 0), body.as_bytes());
 }
 
-/// Appends the note that a snapshot is on disk to `to`.
+/// Appends a snapshot reference to `to`.
 pub(super) fn put_snapshot(to: &mut Vec<u8>, salt: u32, synced: u64, snapshot: SnapshotRef) {
     put(to, salt, synced, KIND_SNAPSHOT, (0, 0, 0), SnapshotBody::from(snapshot).as_bytes());
 }
@@ -119,15 +118,15 @@ fn put(to: &mut Vec<u8>, salt: u32, synced: u64, kind: u8, ops: (u64, u64, u64),
     to.extend_from_slice(body);
 }
 
-/// The record at `at` and where the next one begins, or why there is none.
+/// Decodes the record at `at`, and returns it with the offset of the next.
 pub(super) fn get(segment: &Bytes, at: usize, salt: u32) -> Result<(Record, usize), &'static str> {
     let header = Header::read(segment, at, salt)?;
-    let begin = at + HEADER_BYTES;
-    let end = begin + header.body_bytes.get() as usize;
+    let start = at + HEADER_BYTES;
+    let end = start + header.body_bytes.get() as usize;
     if end > segment.len() {
         return Err("truncated record");
     }
-    let body = segment.slice(begin..end);
+    let body = segment.slice(start..end);
     if crc32c::crc32c_append(salt, &body) != header.body_crc.get() {
         return Err("record checksum mismatch");
     }
@@ -152,7 +151,7 @@ pub(super) fn get(segment: &Bytes, at: usize, salt: u32) -> Result<(Record, usiz
     Ok((record, end))
 }
 
-/// Whether a record somewhere behind `from` was written after `end` bytes had been synced.
+/// Returns whether a record at or after `from` was written when more than `end` bytes were synced.
 pub(super) fn proves_synced_beyond(segment: &[u8], from: usize, end: usize, salt: u32) -> bool {
     let magic = MAGIC.to_le_bytes();
     (from..segment.len().saturating_sub(HEADER_BYTES - 1)).any(|at| {
@@ -228,7 +227,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_put_is_got(payload in proptest::collection::vec(any::<u8>(), 0..200), salt: u32) {
+        fn records_round_trip(payload in proptest::collection::vec(any::<u8>(), 0..200), salt: u32) {
             let install = Install { view: View(3), keep: OpNumber(5), snapshot: Some(SNAPSHOT), entries: 1 };
             let bare = Install { snapshot: None, ..install };
             let mut bytes = Vec::new();
@@ -255,7 +254,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bit_changes_unnoticed(payload in proptest::collection::vec(any::<u8>(), 0..40), salt: u32) {
+        fn bit_flips_and_truncation_are_detected(payload in proptest::collection::vec(any::<u8>(), 0..40), salt: u32) {
             let mut good = Vec::new();
             put_entry(&mut good, salt, 0, &entry(payload), false);
             for bit in 0..good.len() * 8 {
@@ -270,13 +269,13 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_that_looks_like_a_record_is_none() {
+    fn payload_cannot_forge_a_record() {
         let (salt, guessed) = (0x1234_5678, 0x1234_5679);
         let mut inner = vec![0; 7];
         put_entry(&mut inner, guessed, 5, &entry(vec![1]), false);
         let mut bytes = Vec::new();
         put_entry(&mut bytes, salt, 0, &entry(inner), false);
         assert!(!proves_synced_beyond(&bytes, 1, 4, salt));
-        assert!(proves_synced_beyond(&bytes, 1, 4, guessed), "the test can see it");
+        assert!(proves_synced_beyond(&bytes, 1, 4, guessed), "the right salt would match");
     }
 }

@@ -1,30 +1,30 @@
-//! From files to a log.
+//! Rebuilds the log from the WAL segments.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, View};
 
-use super::ledger::{Ledger, Span};
 use super::record::Record;
-use super::segment::{self, End, Scan};
+use super::segment::{self, Scan, Tolerance};
 use super::snapshot_file::{self, SnapshotRef};
+use super::wal_index::{Span, WalIndex};
 use super::watermark::Position;
-use super::{Owner, Placed};
+use super::{BatchLocation, Owner};
 use crate::core::log::LogEntry;
 use crate::storage::StorageError;
 use crate::storage::files::Files;
 
-/// What the files say.
+/// The result of a replay.
 pub(super) struct Replayed {
-    /// Numbers of all segments, in a row.
+    /// The consecutive numbers of all segments.
     pub(super) segments: VecDeque<u64>,
-    /// The last of them.
+    /// The last segment.
     pub(super) last: Scan,
-    pub(super) ledger: Ledger<(LogEntry, Placed)>,
+    pub(super) index: WalIndex<(LogEntry, BatchLocation)>,
     /// The snapshot, and the segment whose record refers to it.
     pub(super) snapshot: Option<(SnapshotRef, u64)>,
-    /// View of the newest installation that is found; the last normal view is at least this.
+    /// The view of the newest installation, which is a lower bound of the last normal view.
     pub(super) installed: View,
 }
 
@@ -33,7 +33,7 @@ impl Replayed {
     pub(super) fn end(&self) -> Position {
         Position {
             segment: *self.segments.back().expect("a log has a segment"),
-            bytes: self.last.good as u64,
+            bytes: self.last.valid_bytes as u64,
         }
     }
 
@@ -47,13 +47,13 @@ impl Replayed {
             .transpose()
     }
 
-    /// Whether there is nothing in the log, and never was.
+    /// Returns whether the log has neither ops nor a snapshot.
     pub(super) fn is_empty(&self) -> bool {
-        self.snapshot.is_none() && self.ledger.end() == OpNumber(0)
+        self.snapshot.is_none() && self.index.end() == OpNumber(0)
     }
 }
 
-impl Span for (LogEntry, Placed) {
+impl Span for (LogEntry, BatchLocation) {
     fn ops(&self) -> (OpNumber, OpNumber) {
         self.0.ops()
     }
@@ -64,7 +64,7 @@ pub(super) fn replay(files: &dyn Files, owner: Owner) -> Result<Option<Replayed>
     replay_until(files, owner, None, &mut Position::default())
 }
 
-/// The longest prefix of a damaged log that replays; `None` if there is none. Changes nothing.
+/// Replays the longest valid prefix of a damaged log, if there is one. Changes nothing.
 pub(super) fn valid_prefix(files: &dyn Files, owner: Owner) -> Result<Option<Replayed>, StorageError> {
     let mut limit = Position { segment: u64::MAX, bytes: 0 };
     loop {
@@ -77,7 +77,7 @@ pub(super) fn valid_prefix(files: &dyn Files, owner: Owner) -> Result<Option<Rep
     }
 }
 
-/// Replays the log before `limit`. If it is damaged, `damage` is where a valid prefix ends at the latest.
+/// Replays the log before `limit`. If it is damaged, sets `damage` to an upper bound of the valid prefix.
 fn replay_until(
     files: &dyn Files,
     owner: Owner,
@@ -90,7 +90,7 @@ fn replay_until(
     numbers.retain(|number| limit.is_none_or(|limit| start_of(*number) < limit));
     numbers.sort_unstable();
     let (Some(&first), Some(&last)) = (numbers.first(), numbers.last()) else { return Ok(None) };
-    if let Some(missing) = (first..=last).zip(&numbers).find_map(|(n, is)| (n != *is).then_some(n)) {
+    if let Some(missing) = (first..=last).zip(&numbers).find_map(|(n, actual)| (n != *actual).then_some(n)) {
         *damage = start_of(missing);
         return Err(StorageError::Damaged {
             path: files.path(&segment::name(missing)),
@@ -101,16 +101,18 @@ fn replay_until(
     let mut state: Option<State> = None;
     let mut read = |number| {
         let end_at = match limit {
-            _ if number < last => End::Whole,
-            Some(_) => End::Anywhere,
-            None => End::Torn,
+            _ if number < last => Tolerance::Strict,
+            Some(_) => Tolerance::AnyDamage,
+            None => Tolerance::TornTail,
         };
         let mut scan = segment::scan(files, owner, number, end_at)?;
-        if let Some(limit) = limit.filter(|limit| limit.segment == number && limit.bytes < scan.good as u64) {
-            scan.cut(limit.bytes as usize);
+        if let Some(limit) =
+            limit.filter(|limit| limit.segment == number && limit.bytes < scan.valid_bytes as u64)
+        {
+            scan.truncate(limit.bytes as usize);
         }
         let state = state.get_or_insert_with(|| State::new(scan.end));
-        if state.ledger.end() != scan.end {
+        if state.index.end() != scan.end {
             let (path, reason) =
                 (files.path(&segment::name(number)), "the segment does not continue the previous one");
             return Err(StorageError::Damaged { path, offset: 0, reason: reason.into() });
@@ -130,8 +132,8 @@ fn replay_until(
     }
     let scan = read(last)?;
 
-    let State { ledger, snapshot, installed, .. } = state.expect("there is a segment");
-    if ledger.has_hole() {
+    let State { index, snapshot, installed, .. } = state.expect("there is a segment");
+    if index.has_hole() {
         return Err(StorageError::Damaged {
             path: files.path(&segment::name(first)),
             offset: 0,
@@ -143,22 +145,22 @@ fn replay_until(
         snapshot_file::scan(files, owner, snapshot, |_| ())?;
     }
     let snapshot = snapshot.map(|(snapshot, record)| (snapshot, record.segment));
-    Ok(Some(Replayed { segments: numbers.into(), last: scan, ledger, snapshot, installed }))
+    Ok(Some(Replayed { segments: numbers.into(), last: scan, index, snapshot, installed }))
 }
 
 struct State {
-    ledger: Ledger<(LogEntry, Placed)>,
+    index: WalIndex<(LogEntry, BatchLocation)>,
     snapshot: Option<(SnapshotRef, Position)>,
-    staged_to_come: u64,
+    staged_remaining: u64,
     installed: View,
 }
 
 impl State {
     fn new(end_of_deleted: OpNumber) -> Self {
         Self {
-            ledger: Ledger::of_deleted(end_of_deleted),
+            index: WalIndex::after_deleted(end_of_deleted),
             snapshot: None,
-            staged_to_come: 0,
+            staged_remaining: 0,
             installed: View(0),
         }
     }
@@ -173,28 +175,28 @@ impl State {
     }
 
     fn apply(&mut self, at: Position, record: &Record) -> Result<(), String> {
-        if (self.staged_to_come > 0) != matches!(record, Record::Staged(_)) {
+        if (self.staged_remaining > 0) != matches!(record, Record::Staged(_)) {
             return Err("log installation records are out of order".into());
         }
-        let placed = |entry: &LogEntry| (entry.clone(), Placed::new(entry, at.segment));
+        let with_location = |entry: &LogEntry| (entry.clone(), BatchLocation::new(entry, at.segment));
         match record {
-            Record::Entry(entry) => self.ledger.append(placed(entry)).map_err(|e| e.to_string()),
+            Record::Entry(entry) => self.index.append(with_location(entry)).map_err(|e| e.to_string()),
             Record::Staged(entry) => {
-                self.staged_to_come -= 1;
-                self.ledger.stage(placed(entry)).map_err(|e| e.to_string())
+                self.staged_remaining -= 1;
+                self.index.stage(with_location(entry)).map_err(|e| e.to_string())
             }
             Record::Install(install) => {
-                self.staged_to_come = install.entries;
+                self.staged_remaining = install.entries;
                 self.installed = install.view;
-                self.ledger.cut(install.keep);
+                self.index.truncate(install.keep);
                 if let Some(snapshot) = install.snapshot {
-                    self.ledger.snapshot(snapshot.op);
+                    self.index.snapshot(snapshot.op);
                     self.snapshot = Some((snapshot, at));
                 }
                 Ok(())
             }
             Record::Snapshot(snapshot) => {
-                self.ledger.snapshot(snapshot.op);
+                self.index.snapshot(snapshot.op);
                 self.snapshot = Some((*snapshot, at));
                 Ok(())
             }

@@ -1,7 +1,7 @@
-//! One file of the log: a header, then records. The last segment may end in padding.
+//! A WAL segment: a header, then records. The last segment may end in padding.
 //!
-//! A segment appears under its name with its header synced, and the one before it is synced whole by then. So
-//! only the end of the last segment can be torn, and only in what was written since the last sync.
+//! A segment gets its name only after its header and the whole previous segment are synced. So only the
+//! unsynced tail of the last segment can be torn.
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId};
@@ -23,33 +23,33 @@ pub(super) const PADDING: u8 = 0xe7;
 struct Header {
     magic: [u8; 8],
     version: U32,
-    /// Where the checksums of its records start from.
+    /// The seed of the records' checksums.
     salt: U32,
     number: U64,
-    /// Last op of the log when the segment was begun: tells a reader what older segments held.
+    /// The log's last op when the segment was created. Replay needs it once older segments are deleted.
     end: U64,
     config_hash: U64,
     id: u8,
     zero: [u8; 3],
-    /// Of all before.
+    /// Covers the preceding fields.
     crc: U32,
 }
 
 /// Bytes before the first record.
 pub(super) const HEADER_BYTES: usize = size_of::<Header>();
 
-/// Name of segment `number`.
+/// Returns the file name of a segment.
 pub(super) fn name(number: u64) -> String {
     format!("wal-{number:012}")
 }
 
-/// The number in a name; twelve digits.
+/// Parses the number from a segment's file name.
 pub(super) fn number(file: &str) -> Option<u64> {
     let number = file.strip_prefix("wal-")?.parse().ok()?;
     (name(number) == file && number < 1_000_000_000_000).then_some(number)
 }
 
-/// The bytes before the first record.
+/// Encodes a segment's header.
 pub(super) fn header(owner: Owner, number: u64, salt: u32, end: OpNumber) -> Vec<u8> {
     let mut header = Header {
         magic: MAGIC,
@@ -75,40 +75,45 @@ impl Header {
 /// A segment that was read.
 pub(super) struct Scan {
     pub(super) salt: u32,
-    /// Last op of the log when it was begun.
+    /// The log's last op when the segment was created.
     pub(super) end: OpNumber,
     pub(super) bytes: Bytes,
-    /// Records and where they begin.
+    /// The records with their offsets.
     pub(super) records: Vec<(usize, Record)>,
     /// Where the valid records end. Padding or a torn tail may follow.
-    pub(super) good: usize,
-    /// What is wrong behind them.
+    pub(super) valid_bytes: usize,
+    /// Why the bytes after the valid records are invalid, unless they are padding.
     pub(super) torn: Option<&'static str>,
 }
 
 impl Scan {
     /// Ends the segment before the record at `offset`, or before the installation that this record belongs to.
-    pub(super) fn cut(&mut self, offset: usize) {
+    pub(super) fn truncate(&mut self, offset: usize) {
         self.records.retain(|(at, _)| *at < offset);
-        self.good = half_an_installation(&self.records).unwrap_or(offset);
-        self.records.retain(|(at, _)| *at < self.good);
+        self.valid_bytes = incomplete_installation(&self.records).unwrap_or(offset);
+        self.records.retain(|(at, _)| *at < self.valid_bytes);
         self.torn = Some("invalid record");
     }
 }
 
-/// Where a segment may end before its file does.
+/// Which damage a scan tolerates.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub(super) enum End {
-    /// Nowhere: others follow it.
-    Whole,
-    /// The last one's may be torn, as long as nothing shows that it had been synced: a record that was written later.
-    Torn,
-    /// Wherever it is damaged, for whoever wants what is left.
-    Anywhere,
+pub(super) enum Tolerance {
+    /// None, because other segments follow.
+    Strict,
+    /// A torn tail, unless a later record proves that it was synced.
+    TornTail,
+    /// Any damage, for salvaging a prefix.
+    AnyDamage,
 }
 
 /// Reads segment `number`.
-pub(super) fn scan(files: &dyn Files, owner: Owner, number: u64, end_at: End) -> Result<Scan, StorageError> {
+pub(super) fn scan(
+    files: &dyn Files,
+    owner: Owner,
+    number: u64,
+    tolerance: Tolerance,
+) -> Result<Scan, StorageError> {
     let name = name(number);
     let damaged = |offset: usize, reason: String| StorageError::Damaged {
         path: files.path(&name),
@@ -128,28 +133,30 @@ pub(super) fn scan(files: &dyn Files, owner: Owner, number: u64, end_at: End) ->
                 at = next;
             }
             Err(reason) => {
-                let is_padding = end_at != End::Whole && bytes[at..].iter().all(|byte| *byte == PADDING);
+                let is_padding =
+                    tolerance != Tolerance::Strict && bytes[at..].iter().all(|byte| *byte == PADDING);
                 torn = (!is_padding).then_some(reason);
                 break;
             }
         }
     }
     let broken = at;
-    if let Some(begin) = half_an_installation(&records) {
-        let at_record = records.iter().position(|(at, _)| *at == begin).expect("it is one of them");
+    if let Some(start) = incomplete_installation(&records) {
+        let at_record =
+            records.iter().position(|(at, _)| *at == start).expect("the offset belongs to a record");
         records.truncate(at_record);
-        at = begin;
+        at = start;
         torn = torn.or(Some("truncated log installation"));
     }
     if let Some(reason) = torn {
-        if end_at == End::Whole {
+        if tolerance == Tolerance::Strict {
             return Err(damaged(broken, format!("{reason}, and later segments follow")));
         }
-        if end_at == End::Torn && record::proves_synced_beyond(&bytes, broken, at, salt) {
+        if tolerance == Tolerance::TornTail && record::proves_synced_beyond(&bytes, broken, at, salt) {
             return Err(damaged(broken, format!("{reason}, and newer records follow")));
         }
     }
-    Ok(Scan { salt, end, records, good: at, torn, bytes })
+    Ok(Scan { salt, end, records, valid_bytes: at, torn, bytes })
 }
 
 fn check_header(
@@ -182,8 +189,8 @@ fn check_header(
     Ok((header.salt.get(), OpNumber(header.end.get())))
 }
 
-/// Where an installation begins whose last batches are missing.
-fn half_an_installation(records: &[(usize, Record)]) -> Option<usize> {
+/// Returns the offset of a final installation that lacks some of its batches.
+fn incomplete_installation(records: &[(usize, Record)]) -> Option<usize> {
     let staged = records.iter().rev().take_while(|(_, record)| matches!(record, Record::Staged(_))).count();
     match records.get(records.len().checked_sub(staged + 1)?) {
         Some((at, Record::Install(install))) if (staged as u64) < install.entries => Some(*at),

@@ -1,5 +1,5 @@
-//! Snapshots as files. A file counts only if the log refers to it (number, op, length, checksum): the record
-//! in the log is what makes a snapshot take effect, so that it can do so together with other changes.
+//! Snapshot files. A file takes effect only with the WAL record that refers to it, so a snapshot can be
+//! installed atomically with other changes.
 
 use std::io::{self, Read};
 
@@ -9,10 +9,10 @@ use zerocopy::little_endian::{U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::Owner;
-use crate::core::snapshot::encoded::ReadParts;
+use crate::core::snapshot::encoded::ReadChunks;
 use crate::core::snapshot::{Measured, Snapshot};
 use crate::storage::StorageError;
-use crate::storage::files::{Files, UNFINISHED, Unfinished, read_if_there, write_whole};
+use crate::storage::files::{Files, UNFINISHED, Unfinished, read_if_exists, write_atomic};
 
 const MAGIC: [u8; 8] = *b"elecsnap";
 const VERSION: u32 = 1;
@@ -31,40 +31,39 @@ pub(super) struct Header {
     crc: U32,
 }
 
-/// What the log knows about a snapshot.
+/// The WAL's reference to a snapshot file.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(super) struct SnapshotRef {
-    /// Number of the file, never used twice; greater than 0.
+    /// The file's unique, non-zero number.
     pub(super) number: u64,
     pub(super) op: OpNumber,
     pub(super) bytes: u64,
     pub(super) crc: u32,
 }
 
-/// Name of snapshot file `number`.
+/// Returns the name of a snapshot file.
 pub(super) fn name(number: u64) -> String {
     format!("snapshot-{number:012}")
 }
 
-/// The number in a name; twelve digits.
+/// Parses the number from a snapshot file's name.
 pub(super) fn number(file: &str) -> Option<u64> {
     let number = file.strip_prefix("snapshot-")?.parse().ok()?;
     (name(number) == file && number < 1_000_000_000_000).then_some(number)
 }
 
-/// What is to be written.
+/// A snapshot to write.
 pub(super) enum Source {
-    /// The bytes.
     Encoded(OpNumber, Bytes),
-    /// Of which there are never more than a few bytes.
+    /// A state that is encoded while it is written.
     State(Box<Snapshot>),
 }
 
 /// Why a snapshot was not written.
 pub(super) enum NotWritten {
-    /// The machine could not write its state down, or nobody wants it any more.
+    /// Encoding failed or was cancelled. The storage remains usable.
     State(io::Error),
-    /// Nothing can be stored any more.
+    /// The storage has failed.
     Storage(StorageError),
 }
 
@@ -80,7 +79,7 @@ impl From<StorageError> for NotWritten {
     }
 }
 
-/// Removes what is there of a snapshot that was not written.
+/// Removes an unfinished snapshot file.
 pub(super) fn discard(files: &dyn Files, number: u64) -> Result<(), StorageError> {
     let unfinished = format!("{}{UNFINISHED}", name(number));
     match files.remove(&unfinished) {
@@ -91,13 +90,14 @@ pub(super) fn discard(files: &dyn Files, number: u64) -> Result<(), StorageError
     }
 }
 
-/// Writes a state as [`write`] does its bytes, and decodes the file before it gets its name. `go_on` can end it.
+/// Like [`write`], but encodes `state` on the fly and verifies the file before it gets its name. An error
+/// from `check_cancelled` cancels it.
 pub(super) fn write_state(
     files: &dyn Files,
     owner: Owner,
     number: u64,
     state: Snapshot,
-    go_on: impl Fn() -> io::Result<()>,
+    check_cancelled: impl Fn() -> io::Result<()>,
 ) -> Result<SnapshotRef, NotWritten> {
     let (name, op) = (name(number), state.op());
     let reference =
@@ -107,17 +107,17 @@ pub(super) fn write_state(
     let mut file = Unfinished::create(files, &name)?;
     // A first encoding finds the length, and lets the second detect a state that is still changing.
     let mut earlier = if !file.can_rewrite() {
-        Some(state.measure(&go_on)?)
+        Some(state.measure(&check_cancelled)?)
     } else if state.image.is_immutable {
         None
     } else {
-        Some(state.encode_body(None, |_| go_on())?)
+        Some(state.encode_body(None, |_| check_cancelled())?)
     };
     let snapshot = loop {
         let placeholder = vec![0; size_of::<Header>() + Measured::HEADER_BYTES];
         let provisional = earlier.as_ref().map_or(placeholder, headers);
         file.write(&provisional)?;
-        let measured = write_body(&mut file, &state, earlier.as_ref(), &go_on)?;
+        let measured = write_body(&mut file, &state, earlier.as_ref(), &check_cancelled)?;
         if measured.is_exact {
             let headers = headers(&measured);
             if headers != provisional {
@@ -131,7 +131,7 @@ pub(super) fn write_state(
     if let Some(verifier) = state.into_verifier() {
         let mut reader = files.reader(&format!("{name}{UNFINISHED}"))?;
         reader.read_exact(&mut [0; size_of::<Header>()])?;
-        verifier.decode(Cancellable { reader, go_on })?;
+        verifier.decode(Cancellable { reader, check_cancelled })?;
     }
     file.finish()?;
     Ok(snapshot)
@@ -141,13 +141,13 @@ fn write_body(
     file: &mut Unfinished<&dyn Files>,
     state: &Snapshot,
     earlier: Option<&Measured>,
-    go_on: impl Fn() -> io::Result<()>,
+    check_cancelled: impl Fn() -> io::Result<()>,
 ) -> Result<Measured, NotWritten> {
     let mut stored = Ok(());
-    let measured = state.encode_body(earlier, |part| {
-        go_on()?;
+    let measured = state.encode_body(earlier, |chunk| {
+        check_cancelled()?;
         if stored.is_ok() {
-            stored = file.write(part);
+            stored = file.write(chunk);
         }
         if stored.is_ok() { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
     });
@@ -156,20 +156,20 @@ fn write_body(
     Ok(measured?)
 }
 
-/// A reader that fails once `go_on` does, so that a shutdown does not wait for a large state.
+/// A reader that fails once `check_cancelled` does, so that a shutdown does not wait for a large state.
 struct Cancellable<F> {
     reader: Box<dyn Read>,
-    go_on: F,
+    check_cancelled: F,
 }
 
 impl<F: Fn() -> io::Result<()>> Read for Cancellable<F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        (self.go_on)()?;
+        (self.check_cancelled)()?;
         self.reader.read(buffer)
     }
 }
 
-/// Writes a snapshot: on disk when it returns, but without effect.
+/// Writes and syncs a snapshot file. It has no effect until the log refers to it.
 pub(super) fn write(
     files: &dyn Files,
     owner: Owner,
@@ -178,7 +178,7 @@ pub(super) fn write(
     bytes: &[u8],
 ) -> Result<SnapshotRef, StorageError> {
     let snapshot = SnapshotRef { number, op, bytes: bytes.len() as u64, crc: crc32c::crc32c(bytes) };
-    write_whole(files, &name(number), &[header(owner, snapshot).as_bytes(), bytes])?;
+    write_atomic(files, &name(number), &[header(owner, snapshot).as_bytes(), bytes])?;
     Ok(snapshot)
 }
 
@@ -200,17 +200,17 @@ pub(super) fn open(
     Err(StorageError::Damaged { path: files.path(&name), offset: 0, reason: reason.into() })
 }
 
-/// Passes the body to `take` in parts, and then verifies its length and checksum.
+/// Passes the body to `consume` in chunks, and then verifies its length and checksum.
 pub(super) fn scan(
     files: &dyn Files,
     owner: Owner,
     snapshot: SnapshotRef,
-    mut take: impl FnMut(&[u8]),
+    mut consume: impl FnMut(&[u8]),
 ) -> Result<(), StorageError> {
     let (mut file, mut crc, path) = (open(files, owner, snapshot)?, 0, files.path(&name(snapshot.number)));
-    let read = ReadParts::new(&mut file, snapshot.bytes).drain(|part| {
-        crc = crc32c::crc32c_append(crc, part);
-        take(part);
+    let read = ReadChunks::new(&mut file, snapshot.bytes).drain(|chunk| {
+        crc = crc32c::crc32c_append(crc, chunk);
+        consume(chunk);
     });
     match read.and_then(|()| file.read(&mut [0])) {
         Ok(0) if crc == snapshot.crc => Ok(()),
@@ -228,16 +228,16 @@ pub(super) fn read(files: &dyn Files, owner: Owner, snapshot: SnapshotRef) -> Re
     let mut body = Vec::new();
     // A damaged header can state any length, which the scan reports.
     let _ = body.try_reserve_exact(snapshot.bytes as usize);
-    scan(files, owner, snapshot, |part| body.extend_from_slice(part))?;
+    scan(files, owner, snapshot, |chunk| body.extend_from_slice(chunk))?;
     Ok(body.into())
 }
 
-/// The readable snapshot file with the highest op, whether the log refers to it or not. Snapshots hold committed ops only.
+/// Returns the readable snapshot with the highest op, even if the log does not refer to it. Snapshots hold only committed ops.
 pub(super) fn newest(files: &dyn Files, owner: Owner) -> Result<Option<(OpNumber, Bytes)>, StorageError> {
     let names = files.list().map_err(StorageError::io("listing", files.path("")))?;
     let mut found = Vec::new();
     for number in names.iter().filter_map(|name| number(name)) {
-        let file = read_if_there(files, &name(number))?.unwrap_or_default();
+        let file = read_if_exists(files, &name(number))?.unwrap_or_default();
         if let Ok((Header { op, bytes, crc, .. }, _)) = Header::read_from_prefix(&file) {
             found.push(SnapshotRef { number, op: OpNumber(op.get()), bytes: bytes.get(), crc: crc.get() });
         }

@@ -10,7 +10,7 @@ use zerocopy::IntoBytes;
 
 use super::queue::Shared;
 use super::snapshot_file::{self, Header, SnapshotRef};
-use super::{Numbers, Owner};
+use super::{FileNumbers, Owner};
 use crate::core::snapshot::{Staged, Staging};
 use crate::storage::StorageError;
 use crate::storage::files::{Files, Unfinished};
@@ -24,13 +24,13 @@ pub(super) enum Incoming {
 /// Creates staged files, and holds the committed ones until they are installed.
 pub(super) struct StagingArea {
     owner: Owner,
-    numbers: Numbers,
+    numbers: FileNumbers,
     commit: Sender<Box<StagedFile>>,
     committed: Receiver<Box<StagedFile>>,
 }
 
 impl StagingArea {
-    pub(super) fn new(owner: Owner, numbers: Numbers) -> Self {
+    pub(super) fn new(owner: Owner, numbers: FileNumbers) -> Self {
         let (commit, committed) = channel();
         Self { owner, numbers, commit, committed }
     }
@@ -102,10 +102,10 @@ impl StagedFile {
 }
 
 impl Staged for StagedFile {
-    fn write(&mut self, part: &[u8]) {
-        self.snapshot.bytes += part.len() as u64;
-        self.snapshot.crc = crc32c::crc32c_append(self.snapshot.crc, part);
-        self.append(part);
+    fn write(&mut self, chunk: &[u8]) {
+        self.snapshot.bytes += chunk.len() as u64;
+        self.snapshot.crc = crc32c::crc32c_append(self.snapshot.crc, chunk);
+        self.append(chunk);
     }
 
     fn commit(mut self: Box<Self>, op: OpNumber) -> Bytes {

@@ -1,4 +1,5 @@
-//! Background syncs of what a commit does not wait for: the history, and the log with durability `process`, the watermark with `disk`.
+//! Background syncs of the files that a commit does not wait for: the history, plus the log (`process`) or
+//! the watermark (`disk`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! One file a question. Most work on [`crate::storage::files::SimFiles`] and step by hand; processes that are
-//! killed and disks that are full are real, in `paxos-demo/tests/cluster/storage.rs`.
+//! Tests of the WAL. Most use [`crate::storage::files::SimFiles`] and a stepper.
+//! `paxos-demo/tests/cluster/storage.rs` tests real kills and full disks.
 
 mod background;
 mod crash;
@@ -16,10 +16,9 @@ use super::segment;
 use crate::core::log::LogEntry;
 use crate::storage::files::{Files, SimFiles};
 
-/// U6: the new log tells whose it is, whether the state that follows it came to disk or not; also when the record
-/// that told is long deleted.
+/// U6: this must hold without a later `save_state`, and after the installation's record is deleted.
 #[test]
-fn an_installed_log_brings_its_view_along() {
+fn install_persists_its_view() {
     let files = SimFiles::new();
     let (mut opened, _) = model::open(&files).unwrap();
     opened.storage.save_state(View(3), View(2)).unwrap();
@@ -33,7 +32,7 @@ fn an_installed_log_brings_its_view_along() {
     }
     let (op, bytes) = model::state_at(99, 1);
     opened.storage.snapshot(op, bytes).unwrap();
-    while stepper.keep_house() || stepper.write() {}
+    while stepper.run_housekeeping() || stepper.write() {}
     assert!(!files.list().unwrap().contains(&segment::name(1)), "the record is still there");
     drop(opened);
     let (opened, _) = model::open(&files).unwrap();
@@ -48,7 +47,7 @@ fn a_snapshot_is_premature_until_the_log_outgrows_the_last_one() {
     assert!(!opened.storage.is_snapshot_premature());
     (1..=9).for_each(|op| opened.storage.append(&entry(op)).unwrap());
     opened.storage.snapshot(OpNumber(8), vec![2; 25_000].into()).unwrap();
-    while stepper.keep_house() || stepper.write() {}
+    while stepper.run_housekeeping() || stepper.write() {}
     assert!(opened.storage.is_snapshot_premature());
 
     // Neither a restart nor a view change resets the count.

@@ -9,7 +9,7 @@ use zerocopy::little_endian::{U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use crate::core::LogState;
-use crate::storage::files::{FileWriter, Files, read_if_there, remove_in_order, write_whole};
+use crate::storage::files::{FileWriter, Files, read_if_exists, remove_in_order, write_atomic};
 use crate::storage::{StorageError, checked};
 
 pub(super) const FILE: &str = "watermark";
@@ -62,7 +62,7 @@ pub(super) fn classify(
     is_torn: bool,
 ) -> Result<LogState, StorageError> {
     let legacy: Option<Position> = checked::read(files, LEGACY_FILE, LEGACY_SCHEMA).ok().flatten();
-    let bytes = read_if_there(files, FILE)?;
+    let bytes = read_if_exists(files, FILE)?;
     let record = bytes.as_deref().and_then(|bytes| Record::read_from_bytes(bytes).ok());
     let record = record.filter(|record| record.magic == MAGIC && record.crc.get() == record.checksum());
     let marked = record.map(|record| Position { segment: record.segment.get(), bytes: record.bytes.get() });
@@ -92,8 +92,8 @@ impl Watermark {
         let mut record =
             Record { magic: MAGIC, segment: 0.into(), bytes: 0.into(), boot, incarnation, crc: 0.into() };
         record.set(end);
-        let file = write_whole(files, FILE, &[record.as_bytes()])?;
-        if read_if_there(files, LEGACY_FILE)?.is_some() {
+        let file = write_atomic(files, FILE, &[record.as_bytes()])?;
+        if read_if_exists(files, LEGACY_FILE)?.is_some() {
             remove_in_order(files, &[LEGACY_FILE.into()])?;
         }
         Ok(Self { file, record })

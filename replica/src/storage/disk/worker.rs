@@ -1,5 +1,5 @@
-//! The work in the background, in steps: a writer for the log, and a second worker for what takes long and can
-//! wait, which is snapshots and deleting. Threads or the simulation call the steps.
+//! The background workers: one writes the log, and one does the slow work of writing snapshots and deleting
+//! files. Threads or a simulation call their steps.
 
 use std::collections::VecDeque;
 use std::io;
@@ -11,8 +11,8 @@ use super::journal::Journal;
 use super::queue::{Command, Shared};
 use super::snapshot_file::{self, NotWritten, SnapshotRef, Source};
 use super::watermark::Watermark;
-use super::{Numbers, Owner};
-use crate::machine::message_of;
+use super::{FileNumbers, Owner};
+use crate::machine::panic_message;
 use crate::storage::files::{Files, remove_in_order};
 use crate::storage::{Durability, Progress, StorageError};
 
@@ -27,8 +27,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// One group: writes and syncs all that is queued by now. False if there was nothing to do, or nothing
-    /// will ever be done again.
+    /// Commits all queued commands as one group. Returns false if there were none or the storage has failed.
     pub(super) fn step(&mut self) -> bool {
         let commands = {
             let mut queue = self.shared.lock();
@@ -39,7 +38,7 @@ impl Writer {
             std::mem::take(&mut queue.commands)
         };
         let count = commands.len() as u64;
-        match self.group(commands) {
+        match self.commit_group(commands) {
             Ok((progress, mut garbage)) => {
                 let mut queue = self.shared.lock();
                 queue.progress = progress;
@@ -51,7 +50,7 @@ impl Writer {
                 if queue.backlog.add(self.journal.end().segment, garbage) {
                     self.shared.to_sync.notify_one();
                 }
-                self.shared.tell(&mut queue);
+                self.shared.signal(&mut queue);
                 if self.shared.has_writer() {
                     self.shared.done.notify_all();
                 }
@@ -64,8 +63,8 @@ impl Writer {
         }
     }
 
-    fn group(&mut self, commands: VecDeque<Command>) -> Result<(Progress, Vec<String>), StorageError> {
-        let mut answers = Vec::new();
+    fn commit_group(&mut self, commands: VecDeque<Command>) -> Result<(Progress, Vec<String>), StorageError> {
+        let mut replies = Vec::new();
         for command in commands {
             match command {
                 Command::Append(entry) => self.journal.append(&entry)?,
@@ -74,10 +73,10 @@ impl Writer {
                 Command::Install(install) => {
                     match self.journal.install(install.view, install.keep, install.snapshot, &install.entries)
                     {
-                        Ok(()) => answers.push((install.done, None)),
-                        // The caller's mistake, nothing has happened.
+                        Ok(()) => replies.push((install.done, None)),
+                        // The arguments were invalid, and nothing was written.
                         Err(error @ StorageError::NotContiguous { .. }) => {
-                            answers.push((install.done, Some(error)));
+                            replies.push((install.done, Some(error)));
                         }
                         Err(error) => return Err(error),
                     }
@@ -86,9 +85,9 @@ impl Writer {
         }
         let progress = self.journal.commit()?;
         self.watermark.advance(&*self.files, self.journal.end())?;
-        for (done, refused) in answers {
-            // Nobody waits any more if the replica is going down.
-            let _ = done.send(refused.map_or(Ok(progress), Err));
+        for (done, rejection) in replies {
+            // The receiver is gone if the replica is stopping.
+            let _ = done.send(rejection.map_or(Ok(progress), Err));
         }
         Ok((progress, self.journal.take_garbage()))
     }
@@ -99,11 +98,11 @@ pub(super) struct Housekeeper {
     pub(super) shared: Arc<Shared>,
     pub(super) files: Arc<dyn Files>,
     pub(super) owner: Owner,
-    pub(super) numbers: Numbers,
+    pub(super) numbers: FileNumbers,
 }
 
 impl Housekeeper {
-    /// One snapshot, or all that is to be deleted. False as in [`Writer::step`].
+    /// Deletes the obsolete files and writes the pending snapshot. Returns false as [`Writer::step`] does.
     pub(super) fn step(&mut self) -> bool {
         let (garbage, snapshot) = {
             let mut queue = self.shared.lock();
@@ -124,8 +123,8 @@ impl Housekeeper {
             Ok(None) => true,
             Err(NotWritten::State(error)) => {
                 let mut queue = self.shared.lock();
-                queue.unwritten = Some(error.to_string());
-                self.shared.tell(&mut queue);
+                queue.snapshot_error = Some(error.to_string());
+                self.shared.signal(&mut queue);
                 true
             }
             Err(NotWritten::Storage(error)) => {
@@ -142,14 +141,15 @@ impl Housekeeper {
                 Ok(snapshot_file::write(&*self.files, self.owner, number, op, &bytes)?)
             }
             Source::State(state) => {
-                // A replica that ends does not wait for what its log has as well.
-                let go_on = || match self.shared.lock().closing {
+                // A shutdown cancels the snapshot, because the log still holds its ops.
+                let check_cancelled = || match self.shared.lock().closing {
                     true => Err(io::ErrorKind::BrokenPipe.into()),
                     false => Ok(()),
                 };
-                let write = || snapshot_file::write_state(&*self.files, self.owner, number, *state, go_on);
+                let write =
+                    || snapshot_file::write_state(&*self.files, self.owner, number, *state, check_cancelled);
                 let written = catch_unwind(AssertUnwindSafe(write))
-                    .unwrap_or_else(|panic| Err(io::Error::other(message_of(&*panic)).into()));
+                    .unwrap_or_else(|panic| Err(io::Error::other(panic_message(&*panic)).into()));
                 if matches!(written, Err(NotWritten::State(_))) {
                     snapshot_file::discard(&*self.files, number)?;
                 }

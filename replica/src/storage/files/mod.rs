@@ -1,5 +1,4 @@
-//! File operations behind a seam: the storage works on the names of one flat directory, and tests and the
-//! simulation put a directory there that loses, tears and refuses (`SimFiles`).
+//! An abstraction of one flat directory. Tests and simulations substitute `SimFiles`, which loses, tears and fails writes.
 
 #[cfg(target_os = "linux")]
 mod mount;
@@ -22,32 +21,31 @@ use crate::storage::StorageError;
 /// Suffix of a file that is not finished. Such files are removed at start.
 pub const UNFINISHED: &str = ".new";
 
-/// Bytes after which a long file is synced while it is written, so that one sync at its end does not hold up
-/// the syncs of the log for seconds.
+/// A large file is synced at this interval, because a single final sync could delay the log's syncs for seconds.
 const SYNC_EVERY_BYTES: usize = 8 << 20;
 
 /// Direct I/O needs this alignment of the offset, length and memory address.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 
-/// One directory.
+/// A flat directory.
 pub trait Files: Send + Sync {
-    /// Names of all regular files.
+    /// Lists the names of all regular files.
     fn list(&self) -> io::Result<Vec<String>>;
-    /// A file's bytes.
+    /// Reads a whole file.
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
     /// Opens a file that may be too large to hold in memory.
     fn reader(&self, name: &str) -> io::Result<Box<dyn io::Read>> {
         Ok(Box::new(io::Cursor::new(self.read(name)?)))
     }
-    /// Makes a file, empties it if it is there.
+    /// Creates or truncates a file.
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>>;
-    /// Renames a file, over another one if need be.
+    /// Renames a file, replacing any file named `to`.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Makes creations, renames and removals durable.
     fn sync_dir(&self) -> io::Result<()>;
-    /// How messages call the file; the directory itself for an empty name.
+    /// Returns a file's path for messages, or the directory's for an empty name.
     fn path(&self, name: &str) -> PathBuf;
     /// Syncs a file that another thread is writing. The default does nothing, so a power loss may set the watermark back.
     fn sync_file(&self, _name: &str) -> io::Result<()> {
@@ -67,7 +65,7 @@ pub trait Files: Send + Sync {
 pub trait FileWriter: Send {
     /// Appends all of `bytes`.
     fn write(&mut self, bytes: &[u8]) -> io::Result<()>;
-    /// On disk when it returns.
+    /// Makes the written data durable.
     fn sync(&mut self) -> io::Result<()>;
     /// Replaces the first bytes of the file, at most one sector. The default does nothing, so the watermark advances only at a start.
     fn overwrite(&mut self, _bytes: &[u8]) -> io::Result<()> {
@@ -83,7 +81,7 @@ pub trait FileWriter: Send {
     }
 }
 
-/// A file that gets its name when all of it is on disk: until then the name stands for what it was before.
+/// A temporary file that is renamed into place once it is complete and synced.
 pub(crate) struct Unfinished<F> {
     files: F,
     name: String,
@@ -123,7 +121,7 @@ impl<F: Deref<Target: Files>> Unfinished<F> {
         self.file.write_at(0, bytes).map_err(StorageError::io("writing", self.files.path(&self.name)))
     }
 
-    /// The file, open at its end.
+    /// Syncs and renames the file, and returns it open for appending.
     pub(crate) fn finish(mut self) -> Result<Box<dyn FileWriter>, StorageError> {
         let mut finish = || -> io::Result<()> {
             self.file.sync()?;
@@ -135,9 +133,8 @@ impl<F: Deref<Target: Files>> Unfinished<F> {
     }
 }
 
-/// Writes a file so that its name stands for all of it or for what it was before, and returns it open at its
-/// end.
-pub(crate) fn write_whole(
+/// Replaces a file atomically and durably, and returns it open for appending.
+pub(crate) fn write_atomic(
     files: &dyn Files,
     name: &str,
     parts: &[&[u8]],
@@ -147,8 +144,7 @@ pub(crate) fn write_whole(
     file.finish()
 }
 
-/// Removes files for good, one after the other: after a crash a later one is never gone while an earlier
-/// one is there.
+/// Removes files durably and in order, so that a crash leaves a suffix of `names`.
 pub(crate) fn remove_in_order(files: &dyn Files, names: &[String]) -> Result<(), StorageError> {
     for name in names {
         files
@@ -159,8 +155,7 @@ pub(crate) fn remove_in_order(files: &dyn Files, names: &[String]) -> Result<(),
     Ok(())
 }
 
-/// A file's bytes, `None` if there is none.
-pub(crate) fn read_if_there(files: &dyn Files, name: &str) -> Result<Option<Vec<u8>>, StorageError> {
+pub(crate) fn read_if_exists(files: &dyn Files, name: &str) -> Result<Option<Vec<u8>>, StorageError> {
     match files.read(name) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -14,13 +14,13 @@ use crate::storage::StorageError;
 #[derive(Debug)]
 pub struct RealFiles {
     path: PathBuf,
-    /// Its descriptor holds the lock, which the kernel gives up with the process, however that dies.
+    /// Holds the lock, which the kernel releases when the process exits.
     dir: File,
     read_only: bool,
 }
 
 impl RealFiles {
-    /// Makes the directory if it is not there, and locks it.
+    /// Creates the directory if necessary, and locks it.
     pub fn open(path: &Path) -> Result<Self, StorageError> {
         let io = |what| StorageError::io(what, path.to_owned());
         if let Some(file) = path.ancestors().find(|path| path.exists()).filter(|path| !path.is_dir()) {
@@ -28,7 +28,7 @@ impl RealFiles {
         }
         let missing = path.ancestors().take_while(|p| !p.as_os_str().is_empty() && !p.exists()).count();
         fs::create_dir_all(path).map_err(io("creating"))?;
-        // A directory is durable once its parent is synced; so all that were just made.
+        // Each new directory is durable only once its parent is synced.
         for parent in path.ancestors().skip(1).take(missing) {
             let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
             File::open(parent).and_then(|dir| dir.sync_all()).map_err(io("creating"))?;
@@ -66,7 +66,7 @@ impl RealFiles {
 
 impl Drop for RealFiles {
     fn drop(&mut self) {
-        // A process that another thread is just starting has the descriptor, too, until it runs its own program.
+        // Closing is not enough: a child that another thread has forked shares the descriptor until it execs.
         let _ = flock(&self.dir, FlockOperation::Unlock);
     }
 }
@@ -76,7 +76,7 @@ impl Files for RealFiles {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.path)? {
             let entry = entry?;
-            // A name that is not text is none of ours.
+            // The storage's own file names are UTF-8.
             if entry.file_type()?.is_file()
                 && let Ok(name) = entry.file_name().into_string()
             {
@@ -230,19 +230,19 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_has_one_owner() {
+    fn directory_lock_is_exclusive() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a/b");
         let first = RealFiles::open(&path).unwrap();
         assert!(matches!(RealFiles::open(&path), Err(StorageError::Locked { .. })));
-        let of_a_child = first.dir.try_clone().unwrap();
+        let inherited = first.dir.try_clone().unwrap();
         drop(first);
         RealFiles::open(&path).unwrap();
-        drop(of_a_child);
+        drop(inherited);
     }
 
     #[test]
-    fn a_directory_that_cannot_be_made_is_named() {
+    fn creation_error_includes_path() {
         let error = RealFiles::open(Path::new("/proc/none/such")).unwrap_err();
         assert!(error.to_string().contains("/proc/none/such"), "{error}");
     }

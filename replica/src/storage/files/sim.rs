@@ -1,8 +1,7 @@
-//! A directory in memory that behaves as badly as a real one may: what was not synced is lost, cut or torn
-//! when the machine stops, an operation can fail, and what a failed fsync did not write stays unwritten although
-//! the next fsync succeeds and reads still show it.
+//! A deterministic in-memory directory with the failure modes of a real one.
 //!
-//! Everything follows from the calls and a seed.
+//! A power loss drops, truncates or tears unsynced data. Any operation can fail. After a failed fsync, the
+//! data stays unwritten, although reads return it and the next fsync succeeds.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,22 +13,21 @@ use fastrand::Rng;
 
 use super::{FileWriter, Files};
 
-/// Unit in which a disk writes: what is torn, is torn at multiples of it.
+/// The unit of atomic writes.
 const SECTOR_BYTES: usize = 512;
 
-/// What happens to an operation.
+/// A fault to inject into an operation.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// It fails, the operations after it do not.
+    /// Only this operation fails.
     Fails,
-    /// It fails, and so do all that would write, from now on.
+    /// The disk becomes full, so all writes fail from now on.
     Full,
-    /// It does not happen, or half; nothing happens after it. [`SimFiles::lose_power`] or
-    /// [`SimFiles::kill`] is to follow.
+    /// The host stops during this operation, and all later ones fail. Call [`SimFiles::lose_power`] or [`SimFiles::kill`] next.
     Stops,
 }
 
-/// Shared by its clones; [`SimFiles::fork`] makes a copy.
+/// A simulated directory. Clones share it, and [`SimFiles::fork`] copies it.
 #[derive(Clone, Debug, Default)]
 pub struct SimFiles(Arc<Mutex<Disk>>);
 
@@ -40,12 +38,12 @@ struct Disk {
     /// Names as of the last sync of the directory, and what was changed since.
     synced_names: BTreeMap<String, usize>,
     changes: Vec<Change>,
-    /// Number of this power-up: writers of an earlier one are dead.
-    life: u64,
+    /// Incremented by each kill, which invalidates the open writers.
+    generation: u64,
     /// Power losses so far.
     boot: u64,
     mounts: u64,
-    /// Operations so far, and what happens to which.
+    /// The number of operations so far.
     operations: u64,
     fault: Option<(u64, Fault)>,
     stopped: bool,
@@ -55,11 +53,11 @@ struct Disk {
 
 #[derive(Clone, Debug, Default)]
 struct Inode {
-    /// What a read shows.
+    /// The contents that a read returns.
     bytes: Vec<u8>,
-    /// How many of them an fsync has covered.
+    /// The length that an fsync has covered.
     synced: usize,
-    /// Covered by an fsync that failed: never written.
+    /// The ranges whose fsync failed. They are never written.
     holes: Vec<Range<usize>>,
     /// The earlier contents of each sector that was overwritten since the last fsync, by offset. A power loss may bring back any of them.
     overwritten: BTreeMap<usize, Vec<Vec<u8>>>,
@@ -67,7 +65,7 @@ struct Inode {
     stale: BTreeMap<usize, Vec<Vec<u8>>>,
 }
 
-/// One change of the directory: applied whole or not at all.
+/// An atomic change of the directory.
 #[derive(Clone, Debug)]
 struct Change {
     unlink: Option<String>,
@@ -86,7 +84,7 @@ impl Change {
 }
 
 impl SimFiles {
-    /// An empty directory.
+    /// Creates an empty directory.
     pub fn new() -> Self {
         Self::default()
     }
@@ -97,31 +95,31 @@ impl SimFiles {
         Self(Arc::new(Mutex::new(Disk { is_append_only: true, ..Disk::default() })))
     }
 
-    /// A copy that goes its own way.
+    /// Returns an independent copy.
     pub fn fork(&self) -> Self {
         Self(Arc::new(Mutex::new(self.disk().clone())))
     }
 
-    /// Operations that changed or synced something, so far.
+    /// Returns the number of modifying and syncing operations so far.
     pub fn operations(&self) -> u64 {
         self.disk().operations
     }
 
-    /// Lets `fault` happen to the operation with this number (the first is 0).
+    /// Injects `fault` into the operation with this number, counted from 0.
     pub fn fault_at(&self, operation: u64, fault: Fault) {
         self.disk().fault = Some((operation, fault));
     }
 
-    /// The process dies: what it wrote stays, its descriptors do not. Faults end.
+    /// Simulates a process crash, which keeps written data, invalidates open files and clears faults.
     pub fn kill(&self) {
         let mut disk = self.disk();
-        disk.life += 1;
+        disk.generation += 1;
         disk.fault = None;
         disk.stopped = false;
         disk.full = false;
     }
 
-    /// The machine loses its power: of what was not synced, anything may be left.
+    /// Simulates a power loss, which keeps a random part of the unsynced data.
     pub fn lose_power(&self, rng: &mut Rng) {
         self.disk().boot += 1;
         self.remount(rng);
@@ -143,7 +141,7 @@ impl SimFiles {
         disk.inodes.iter_mut().for_each(|inode| inode.lose_power(rng));
     }
 
-    /// Puts a file there, as if it always had been.
+    /// Creates a durable file, bypassing faults.
     pub fn put(&self, name: &str, bytes: Vec<u8>) {
         let disk = &mut *self.disk();
         let synced = bytes.len();
@@ -153,7 +151,7 @@ impl SimFiles {
         disk.synced_names.insert(name.into(), inode);
     }
 
-    /// Takes a file away, as if it never had been.
+    /// Removes a file durably, bypassing faults.
     pub fn take(&self, name: &str) {
         let disk = &mut *self.disk();
         disk.names.remove(name);
@@ -214,7 +212,7 @@ impl Inode {
         self.synced = self.bytes.len();
     }
 
-    /// The kernel reports the error once, and holds the bytes for written.
+    /// Like Linux, marks the pages as clean although they were not written.
     fn fail_to_sync(&mut self) {
         self.stale.append(&mut self.overwritten);
         self.holes.push(self.synced..self.bytes.len());
@@ -222,45 +220,44 @@ impl Inode {
     }
 }
 
-/// Whether an operation goes through.
-enum Verdict {
-    Happens,
+enum Outcome {
+    Succeeds,
     Fails(io::Error),
 }
 
 impl Disk {
-    /// Counts an operation and decides about it.
-    fn operation(&mut self, writes: bool) -> Verdict {
+    /// Counts an operation, and applies any fault.
+    fn operation(&mut self, writes: bool) -> Outcome {
         if self.stopped {
-            return Verdict::Fails(io::Error::other("the machine has stopped"));
+            return Outcome::Fails(io::Error::other("the machine has stopped"));
         }
         let number = self.operations;
         self.operations += 1;
         match self.fault {
             Some((at, Fault::Fails)) if at == number => {
-                return Verdict::Fails(io::Error::from_raw_os_error(5));
+                return Outcome::Fails(io::Error::from_raw_os_error(5));
             }
             Some((at, Fault::Full)) if at == number => self.full = true,
             Some((at, Fault::Stops)) if at == number => {
                 self.stopped = true;
-                return Verdict::Fails(io::Error::other("the machine has stopped"));
+                return Outcome::Fails(io::Error::other("the machine has stopped"));
             }
             _ => {}
         }
         if self.full && writes {
-            return Verdict::Fails(io::ErrorKind::StorageFull.into());
+            return Outcome::Fails(io::ErrorKind::StorageFull.into());
         }
-        Verdict::Happens
+        Outcome::Succeeds
     }
 
     fn change(&mut self, writes: bool, change: Change) -> io::Result<()> {
         match self.operation(writes) {
-            Verdict::Happens => {
+            Outcome::Succeeds => {
                 change.clone().apply(&mut self.names);
                 self.changes.push(change);
                 Ok(())
             }
-            Verdict::Fails(e) => Err(e),
+            Outcome::Fails(e) => Err(e),
         }
     }
 
@@ -284,7 +281,7 @@ impl Files for SimFiles {
         let inode = disk.inodes.len();
         disk.change(true, Change { unlink: None, link: Some((name.into(), inode)) })?;
         disk.inodes.push(Inode::default());
-        Ok(Box::new(SimWriter { files: self.clone(), inode, life: disk.life }))
+        Ok(Box::new(SimWriter { files: self.clone(), inode, generation: disk.generation }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -302,18 +299,19 @@ impl Files for SimFiles {
     fn sync_dir(&self) -> io::Result<()> {
         let disk = &mut *self.disk();
         match disk.operation(false) {
-            Verdict::Happens => {
+            Outcome::Succeeds => {
                 disk.changes.clear();
                 disk.synced_names = disk.names.clone();
                 Ok(())
             }
-            Verdict::Fails(e) => Err(e),
+            Outcome::Fails(e) => Err(e),
         }
     }
 
     fn sync_file(&self, name: &str) -> io::Result<()> {
         let disk = self.disk();
-        let mut file = SimWriter { files: self.clone(), inode: disk.inode(name)?, life: disk.life };
+        let mut file =
+            SimWriter { files: self.clone(), inode: disk.inode(name)?, generation: disk.generation };
         drop(disk);
         file.sync()
     }
@@ -334,7 +332,7 @@ impl Files for SimFiles {
 struct SimWriter {
     files: SimFiles,
     inode: usize,
-    life: u64,
+    generation: u64,
 }
 
 impl FileWriter for SimWriter {
@@ -349,15 +347,15 @@ impl FileWriter for SimWriter {
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let disk = &mut *self.files.disk();
-        if self.life != disk.life {
+        if self.generation != disk.generation {
             return Err(io::Error::other("the process has died"));
         }
         let was_stopped = disk.stopped;
         let (written, result) = match disk.operation(true) {
-            Verdict::Happens => (bytes.len(), Ok(())),
-            Verdict::Fails(e) if was_stopped => (0, Err(e)),
+            Outcome::Succeeds => (bytes.len(), Ok(())),
+            Outcome::Fails(e) if was_stopped => (0, Err(e)),
             // Half of it may have been written.
-            Verdict::Fails(e) => (bytes.len() / 2, Err(e)),
+            Outcome::Fails(e) => (bytes.len() / 2, Err(e)),
         };
         disk.inodes[self.inode].write_at(offset as usize, &bytes[..written]);
         result
@@ -365,10 +363,10 @@ impl FileWriter for SimWriter {
 
     fn overwrite(&mut self, bytes: &[u8]) -> io::Result<()> {
         let disk = &mut *self.files.disk();
-        if self.life != disk.life {
+        if self.generation != disk.generation {
             return Err(io::Error::other("the process has died"));
         }
-        if let Verdict::Fails(error) = disk.operation(true) {
+        if let Outcome::Fails(error) = disk.operation(true) {
             return Err(error);
         }
         disk.inodes[self.inode].write_at(0, bytes);
@@ -377,15 +375,15 @@ impl FileWriter for SimWriter {
 
     fn sync(&mut self) -> io::Result<()> {
         let disk = &mut *self.files.disk();
-        if self.life != disk.life {
+        if self.generation != disk.generation {
             return Err(io::Error::other("the process has died"));
         }
         match disk.operation(false) {
-            Verdict::Happens => {
+            Outcome::Succeeds => {
                 disk.inodes[self.inode].sync();
                 Ok(())
             }
-            Verdict::Fails(e) => {
+            Outcome::Fails(e) => {
                 if !disk.stopped {
                     disk.inodes[self.inode].fail_to_sync();
                 }

@@ -1,4 +1,4 @@
-//! Files that outlive the process, and need not outlive the machine.
+//! A directory wrapper that skips syncs, for files that need to survive only a process crash.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use super::{FileWriter, Files};
 
-/// Another directory's files, whose writes are done once the system has them.
 pub(crate) struct Unsynced(pub Arc<dyn Files>);
 
 impl Files for Unsynced {

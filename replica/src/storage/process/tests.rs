@@ -1,3 +1,5 @@
+//! Tests of durability `process` across crashes and reboots.
+
 use electrode::types::View;
 
 use super::*;
@@ -6,10 +8,10 @@ use crate::storage::open_files;
 const ID: ReplicaId = ReplicaId(1);
 const HASH: u64 = 0xfeed_0000_0000_0014;
 
-/// A data directory, on a machine whose kernel kept no log.
-struct Machine(tempfile::TempDir);
+/// A host with a data directory and no pinned log.
+struct Host(tempfile::TempDir);
 
-impl Machine {
+impl Host {
     fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
@@ -18,8 +20,8 @@ impl Machine {
         open(&self.0.path().join("data"), &self.0.path().join("logs"), ID, HASH, bootstrap).unwrap()
     }
 
-    /// A life that logged ops 1 to `last` in view 3.
-    fn live(&self, last: u64) -> Opened {
+    /// Starts a replica, and logs ops 1 to `last` in view 3.
+    fn run_until(&self, last: u64) -> Opened {
         let mut opened = self.start(true);
         opened.storage.save_state(View(3), View(3)).unwrap();
         let end = opened.log.last().map_or(0, |entry| entry.last.0);
@@ -30,11 +32,11 @@ impl Machine {
         opened
     }
 
-    /// Restarts the machine: what the files say was written in another life of it.
-    fn restart(&self) {
+    /// Simulates a reboot by changing the stored boot ID.
+    fn reboot(&self) {
         let files = RealFiles::open(&self.0.path().join("data")).unwrap();
-        let ending: Ending = checked::read(&files, FILE, SCHEMA).unwrap().unwrap();
-        Ending { boot: "another one".into(), ..ending }.write(&files).unwrap();
+        let shutdown: ShutdownRecord = checked::read(&files, FILE, SCHEMA).unwrap().unwrap();
+        ShutdownRecord { boot: "another one".into(), ..shutdown }.write(&files).unwrap();
     }
 
     fn damage_log(&self) {
@@ -53,64 +55,64 @@ fn entry(op: OpNumber) -> LogEntry {
 }
 
 #[test]
-fn a_dead_process_forgets_nothing() {
-    let machine = Machine::new();
-    drop(machine.live(3));
-    let opened = machine.start(false);
+fn process_crash_loses_nothing() {
+    let host = Host::new();
+    drop(host.run_until(3));
+    let opened = host.start(false);
     assert_eq!(opened.log, (1..=3).map(|op| entry(OpNumber(op))).collect::<Vec<_>>());
-    assert!(!opened.past.forgot() && !opened.first_life && opened.warnings.is_empty());
+    assert!(!opened.past.needs_recovery() && !opened.first_life && opened.warnings.is_empty());
 }
 
 #[test]
-fn after_a_restart_of_the_machine_something_may_be_missing() {
-    let machine = Machine::new();
-    drop(machine.live(3));
-    machine.restart();
-    let opened = machine.start(false);
-    assert!(opened.past.forgot());
+fn reboot_marks_log_incomplete() {
+    let host = Host::new();
+    drop(host.run_until(3));
+    host.reboot();
+    let opened = host.start(false);
+    assert!(opened.past.needs_recovery());
     assert!(opened.warnings[0].contains("the host rebooted"), "{:?}", opened.warnings);
-    assert_eq!(opened.log.len(), 3, "what is there is not thrown away");
+    assert_eq!(opened.log.len(), 3, "the remaining entries are kept");
     drop(opened);
-    assert!(machine.start(false).past.forgot(), "until it has made up for that");
+    assert!(host.start(false).past.needs_recovery(), "the mark stays until recovery");
 }
 
 #[test]
-fn an_orderly_end_outlives_the_machine() {
-    let machine = Machine::new();
-    machine.live(3).kernel_log.unwrap().close().unwrap();
-    machine.restart();
-    let opened = machine.start(false);
-    assert!(!opened.past.forgot() && opened.log.len() == 3);
+fn clean_shutdown_survives_reboot() {
+    let host = Host::new();
+    host.run_until(3).kernel_log.unwrap().close().unwrap();
+    host.reboot();
+    let opened = host.start(false);
+    assert!(!opened.past.needs_recovery() && opened.log.len() == 3);
     drop(opened);
-    machine.restart();
-    assert!(machine.start(false).past.forgot(), "the end of one life says nothing of the next");
+    host.reboot();
+    assert!(host.start(false).past.needs_recovery(), "a start clears the clean shutdown");
 }
 
 #[test]
-fn a_log_that_the_kernel_should_have_and_has_not_is_missed() {
-    let machine = Machine::new();
-    machine.live(3).kernel_log.unwrap().begin().unwrap();
-    assert!(machine.start(false).past.forgot());
+fn missing_pinned_log_marks_log_incomplete() {
+    let host = Host::new();
+    host.run_until(3).kernel_log.unwrap().mark_in_use().unwrap();
+    assert!(host.start(false).past.needs_recovery());
 }
 
 #[test]
 fn an_unreadable_log_is_set_aside_after_a_power_loss() {
-    let machine = Machine::new();
-    drop(machine.live(3));
-    machine.damage_log();
-    let (data, logs) = (machine.0.path().join("data"), machine.0.path().join("logs"));
-    let error = open(&data, &logs, ID, HASH, false).err().expect("no process leaves such a log");
+    let host = Host::new();
+    drop(host.run_until(3));
+    host.damage_log();
+    let (data, logs) = (host.0.path().join("data"), host.0.path().join("logs"));
+    let error = open(&data, &logs, ID, HASH, false).err().expect("a process crash cannot explain the damage");
     assert!(matches!(error, StorageError::Damaged { .. }), "{error}");
-    machine.restart();
-    let opened = machine.start(false);
-    assert!(opened.past.forgot() && opened.log.is_empty() && !opened.first_life);
+    host.reboot();
+    let opened = host.start(false);
+    assert!(opened.past.needs_recovery() && opened.log.is_empty() && !opened.first_life);
     assert_eq!(opened.persisted.last_normal_view, View(3), "views are synced");
-    assert!(machine.0.path().join("data/wal-000000000001.damaged-1").exists());
+    assert!(host.0.path().join("data/wal-000000000001.damaged-1").exists());
 }
 
 #[test]
-fn a_directory_of_another_kind_is_refused() {
-    let files: Arc<dyn Files> = Arc::new(RealFiles::open(&Machine::new().0.path().join("data")).unwrap());
+fn open_files_rejects_process_mode() {
+    let files: Arc<dyn Files> = Arc::new(RealFiles::open(&Host::new().0.path().join("data")).unwrap());
     let error = open_files(files, Durability::Process, ID, HASH, true).err().expect("refused");
     assert!(matches!(error, StorageError::Unsupported(Durability::Process)), "{error}");
 }

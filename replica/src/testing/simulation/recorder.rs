@@ -7,15 +7,15 @@ use fastrand::Rng;
 use super::catch;
 use super::replay::{CHECKER, Call, Replay, Subject};
 use crate::client::session::RequestError;
-use crate::machine::{Maker, StateMachine, Verb};
+use crate::machine::{Factory, RequestKind, StateMachine};
 use crate::simulate::panics::take_panic;
-use crate::simulate::workload::{Answer, Context, Workload};
+use crate::simulate::workload::{Context, Response, Workload};
 use crate::simulate::{Checked, Committed, Violation};
 
-type Generator = Box<dyn FnMut(&mut Rng) -> (Verb, Vec<u8>) + Send>;
+type Generator = Box<dyn FnMut(&mut Rng) -> (RequestKind, Vec<u8>) + Send>;
 
 struct InFlight {
-    verb: Verb,
+    kind: RequestKind,
     bytes: Vec<u8>,
     /// See [`Call::predecessors`].
     predecessors: usize,
@@ -24,9 +24,9 @@ struct InFlight {
 pub(super) struct Recorder<M> {
     subject: Subject<M>,
     generate: Generator,
-    /// By client.
+    /// The current request of each client.
     in_flight: BTreeMap<usize, InFlight>,
-    /// In order of completion.
+    /// The completed requests, in order of completion.
     calls: Vec<Call>,
 }
 
@@ -37,13 +37,13 @@ impl<M> Recorder<M> {
 }
 
 impl<M: StateMachine> Workload for Recorder<M> {
-    fn machines(&self) -> Maker<Box<dyn StateMachine>> {
-        let machines = self.subject.machines.clone();
-        Maker::new(move || Box::new(machines.make()) as _)
+    fn factory(&self) -> Factory<Box<dyn StateMachine>> {
+        let machines = self.subject.factory.clone();
+        Factory::new(move || Box::new(machines.make()) as _)
     }
 
-    fn next_request(&mut self, ctx: Context<'_>, client: usize) -> Result<(Verb, Vec<u8>), Violation> {
-        let (verb, bytes) = catch(|| (self.generate)(&mut ctx.rng.fork()))
+    fn next_request(&mut self, ctx: Context<'_>, client: usize) -> Result<(RequestKind, Vec<u8>), Violation> {
+        let (kind, bytes) = catch(|| (self.generate)(&mut ctx.rng.fork()))
             .map_err(|panic| failure(format!("the generator {panic}")))?;
         let (length, max) = (bytes.len(), ctx.command_bytes_max);
         if length > max {
@@ -52,17 +52,17 @@ impl<M: StateMachine> Workload for Recorder<M> {
             )));
         }
         self.in_flight
-            .insert(client, InFlight { verb, bytes: bytes.clone(), predecessors: self.calls.len() });
-        Ok((verb, bytes))
+            .insert(client, InFlight { kind, bytes: bytes.clone(), predecessors: self.calls.len() });
+        Ok((kind, bytes))
     }
 
-    fn answered(&mut self, _: Context<'_>, client: usize, answer: Answer) -> Result<usize, Violation> {
-        let InFlight { verb, predecessors, .. } = self.in_flight.remove(&client).expect("it was sent");
-        self.calls.push(Call { verb, predecessors, answer });
+    fn on_response(&mut self, _: Context<'_>, client: usize, response: Response) -> Result<usize, Violation> {
+        let InFlight { kind, predecessors, .. } = self.in_flight.remove(&client).expect("it was sent");
+        self.calls.push(Call { kind, predecessors, response });
         Ok(0)
     }
 
-    fn failed(&mut self, _: Context<'_>, client: usize, error: &RequestError) -> Checked {
+    fn on_failure(&mut self, _: Context<'_>, client: usize, error: &RequestError) -> Checked {
         let request = self.in_flight.remove(&client).expect("it was sent");
         if *error != RequestError::Refused {
             return Ok(());
@@ -91,6 +91,6 @@ impl<M: StateMachine> Workload for Recorder<M> {
     }
 }
 
-fn failure(what: String) -> Violation {
-    Violation::new(CHECKER, 0, what)
+fn failure(detail: String) -> Violation {
+    Violation::new(CHECKER, 0, detail)
 }

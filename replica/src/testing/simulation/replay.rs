@@ -12,16 +12,16 @@ use electrode::types::OpNumber;
 use super::catch;
 use crate::core::large::Partial;
 use crate::core::service::Service;
-use crate::machine::{Maker, StateMachine, Verb};
+use crate::machine::{Factory, RequestKind, StateMachine};
 use crate::simulate::Committed;
-use crate::simulate::workload::{Answer, CLIENT_SESSIONS_MAX};
+use crate::simulate::workload::{CLIENT_SESSIONS_MAX, Response};
 use crate::wire::batch::BatchEntry;
 
 /// Marks the violations whose text is written for the user.
 pub(super) const CHECKER: &str = "application";
 const COMMANDS_SHOWN: usize = 8;
 const CHARS_SHOWN: usize = 200;
-/// Later than any member's estimate of the cluster time.
+/// An offset that exceeds the error of any member's estimate of the cluster time.
 const LATER_MS: u64 = 3_600_001;
 const CAUSES: &str = "Is the state machine deterministic, and does its snapshot hold every field?";
 
@@ -29,7 +29,7 @@ pub(super) type Invariant<S> = Arc<dyn Fn(&S) + Send + Sync>;
 
 /// The state machine under test.
 pub(super) struct Subject<M> {
-    pub machines: Maker<M>,
+    pub factory: Factory<M>,
     pub invariant: Invariant<M>,
     /// Formats a command, a query or a response.
     pub format: fn(&[u8]) -> String,
@@ -47,10 +47,10 @@ impl<M> Subject<M> {
 
 /// A completed request.
 pub(super) struct Call {
-    pub verb: Verb,
+    pub kind: RequestKind,
     /// How many calls had completed when it began.
     pub predecessors: usize,
-    pub answer: Answer,
+    pub response: Response,
 }
 
 pub(super) struct Replay<'a, M> {
@@ -58,13 +58,13 @@ pub(super) struct Replay<'a, M> {
     service: Service<M>,
     op: u64,
     partial: Partial,
-    /// In order of completion. The next four fields hold indices into it.
+    /// The calls in order of completion. The next four fields hold indices into this.
     calls: &'a [Call],
     by_request: BTreeMap<(u64, u64), usize>,
     unmatched: BTreeSet<usize>,
     /// The calls that are not open yet, in the order in which they began.
     waiting: VecDeque<usize>,
-    /// With the op at which each became open, and the replay's response there.
+    /// The unmatched open reads, with the op at which each became open and the replay's response there.
     open_reads: BTreeMap<usize, (u64, Vec<u8>)>,
     last_commands: VecDeque<(u64, Vec<u8>)>,
 }
@@ -75,11 +75,15 @@ impl<'a, M: StateMachine> Replay<'a, M> {
         waiting.sort_by_key(|index| calls[*index].predecessors);
         Self {
             subject,
-            service: Service::of(subject.machines.make(), CLIENT_SESSIONS_MAX),
+            service: Service::of(subject.factory.make(), CLIENT_SESSIONS_MAX),
             op: 0,
             partial: Partial::default(),
             calls,
-            by_request: calls.iter().map(|call| (call.answer.client, call.answer.request)).zip(0..).collect(),
+            by_request: calls
+                .iter()
+                .map(|call| (call.response.client, call.response.request))
+                .zip(0..)
+                .collect(),
             unmatched: (0..calls.len()).collect(),
             waiting: waiting.into(),
             open_reads: BTreeMap::new(),
@@ -123,7 +127,7 @@ impl<'a, M: StateMachine> Replay<'a, M> {
         };
         let call = &self.calls[index];
         self.require_matched(call.predecessors)?;
-        if call.answer.result != expected {
+        if call.response.result != expected {
             return Err(format!("the command {}. {CAUSES}", self.mismatch(call, op, &expected)));
         }
         self.unmatched.remove(&index);
@@ -140,9 +144,10 @@ impl<'a, M: StateMachine> Replay<'a, M> {
             && self.first_unmatched(self.calls[index].predecessors).is_none()
         {
             self.waiting.pop_front();
-            let Call { verb, answer, .. } = &self.calls[index];
+            let Call { kind, response, .. } = &self.calls[index];
             // A state machine can treat a write as a read.
-            if *verb == Verb::Read || self.service.machine().check(&answer.command, *verb) == Some(Verb::Read)
+            if *kind == RequestKind::Read
+                || self.service.machine().check(&response.command, *kind) == Some(RequestKind::Read)
             {
                 self.match_read(index);
             }
@@ -151,11 +156,11 @@ impl<'a, M: StateMachine> Replay<'a, M> {
     }
 
     fn match_read(&mut self, index: usize) {
-        let answer = &self.calls[index].answer;
+        let response = &self.calls[index].response;
         let read = |later_ms| {
             let mut result = Vec::new();
             self.service.machine().read_at_time(
-                &answer.command,
+                &response.command,
                 self.service.clock_ms() + later_ms,
                 &mut result,
             );
@@ -164,7 +169,7 @@ impl<'a, M: StateMachine> Replay<'a, M> {
         let expected = read(0);
         // The time at which a member ran the query is not known.
         let depends_on_time = || read(LATER_MS) != expected && read(0) == expected;
-        if expected == answer.result || depends_on_time() {
+        if expected == response.result || depends_on_time() {
             self.open_reads.remove(&index);
             self.unmatched.remove(&index);
         } else {
@@ -179,7 +184,7 @@ impl<'a, M: StateMachine> Replay<'a, M> {
             .snapshot(OpNumber(self.op))
             .try_encode()
             .map_err(|error| format!("{snapshot} cannot be encoded: {error}"))?;
-        let (restored, _) = Service::restore_into(self.subject.machines.make(), &bytes, CLIENT_SESSIONS_MAX)
+        let (restored, _) = Service::restore_into(self.subject.factory.make(), &bytes, CLIENT_SESSIONS_MAX)
             .map_err(|error| format!("{snapshot} cannot be restored: {error}"))?;
         catch(|| (self.subject.invariant)(restored.machine()))
             .map_err(|panic| format!("after restoring {snapshot}, the invariant {panic}"))
@@ -200,7 +205,7 @@ impl<'a, M: StateMachine> Replay<'a, M> {
             ),
             None => format!(
                 "the command {} completed, but is not in the log up to op {}",
-                self.subject.show(&call.answer.command),
+                self.subject.show(&call.response.command),
                 self.op
             ),
         })
@@ -208,11 +213,11 @@ impl<'a, M: StateMachine> Replay<'a, M> {
 
     fn mismatch(&self, call: &Call, op: u64, expected: &[u8]) -> String {
         let [request, result, expected] =
-            [&call.answer.command, &call.answer.result, expected].map(|bytes| self.subject.show(bytes));
+            [&call.response.command, &call.response.result, expected].map(|bytes| self.subject.show(bytes));
         format!("{request} returned {result}, but a sequential replay returns {expected} at op {op}")
     }
 
-    /// Lines to append to a failure.
+    /// Returns the lines to append to a failure message.
     pub(super) fn last_commands(&self) -> String {
         self.last_commands
             .iter()
@@ -230,13 +235,13 @@ mod tests {
     struct Counter(u8);
 
     impl StateMachine for Counter {
-        fn apply(&mut self, _: &[u8], _: At, answer: &mut Vec<u8>) -> Result<(), Halt> {
+        fn apply(&mut self, _: &[u8], _: At, response: &mut Vec<u8>) -> Result<(), Halt> {
             self.0 += 1;
-            answer.push(self.0);
+            response.push(self.0);
             Ok(())
         }
-        fn read(&self, _: &[u8], answer: &mut Vec<u8>) {
-            answer.push(self.0);
+        fn read(&self, _: &[u8], response: &mut Vec<u8>) {
+            response.push(self.0);
         }
         fn image(&self) -> Image {
             Image::new(0, |_| Ok(()))
@@ -247,12 +252,12 @@ mod tests {
     }
 
     fn write(client: u64, result: u8, predecessors: usize) -> Call {
-        let answer = Answer { client, request: 1, command: vec![0], result: vec![result], after: 0 };
-        Call { verb: Verb::Write, predecessors, answer }
+        let response = Response { client, request: 1, command: vec![0], result: vec![result], after: 0 };
+        Call { kind: RequestKind::Write, predecessors, response }
     }
 
     fn read(result: u8, predecessors: usize) -> Call {
-        Call { verb: Verb::Read, ..write(9, result, predecessors) }
+        Call { kind: RequestKind::Read, ..write(9, result, predecessors) }
     }
 
     /// The log has the write of client 1, its retry, and the write of client 2.
@@ -267,7 +272,7 @@ mod tests {
             parts: 0,
         });
         let subject = Subject::<Counter> {
-            machines: Maker::default(),
+            factory: Factory::default(),
             invariant: Arc::new(|_| {}),
             format: |_| String::new(),
         };

@@ -8,7 +8,7 @@ use electrode::types::View;
 use zerocopy::byteorder::little_endian::U64;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use super::{ClientRequest, Packet, Part, READ};
+use super::{ClientRequest, Fragment, Packet, READ};
 
 const TAG: u8 = 18;
 
@@ -43,7 +43,8 @@ impl Conditions {
                 .then(|| (header.after_client.get(), header.after_request.get())),
         };
         let packet = Packet::parse(rest).ok()?;
-        let (Packet::Request(ClientRequest { request, .. }) | Packet::Part(Part { request, .. })) = packet
+        let (Packet::Request(ClientRequest { request, .. }) | Packet::Part(Fragment { request, .. })) =
+            packet
         else {
             return None;
         };

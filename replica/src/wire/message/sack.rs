@@ -1,42 +1,44 @@
-//! Selective acks for the fragments of a command. They travel as a [`Part`] from the leader, and only on request.
+//! Selective acks for the fragments of a command. They travel as a [`Fragment`] from the leader, and only on request.
 
 use std::ops::Range;
 
 use bytes::BufMut;
 use electrode::types::ReplicaId;
 
-use super::Part;
+use super::Fragment;
 
-/// What a leader holds of a command.
+/// The byte ranges of a command that the leader has received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sack {
     /// All bytes before this offset.
-    pub have: u32,
+    pub received: u32,
     /// Some later ranges. Unused ones are empty.
     pub ranges: [Range<u32>; 4],
 }
 
 impl Sack {
-    /// In [`Part::attempt`]: from a client, it requests selective acks; from the leader, it marks one. Older releases only echo it.
+    /// In [`Fragment::attempt`]: from a client, it requests selective acks; from the leader, it marks one. Older releases only echo it.
     pub const FLAG: u16 = 1 << 15;
     pub const BYTES: usize = 37;
 
     /// Returns the sender and the ack, if the fragment is one.
-    pub fn parse(part: &Part<'_>) -> Option<(ReplicaId, Self)> {
-        let bytes: &[u8; Self::BYTES] = part.bytes.try_into().ok().filter(|_| part.attempt == Self::FLAG)?;
+    pub fn parse(fragment: &Fragment<'_>) -> Option<(ReplicaId, Self)> {
+        let bytes: &[u8; Self::BYTES] =
+            fragment.bytes.try_into().ok().filter(|_| fragment.attempt == Self::FLAG)?;
         let word = |index: usize| u32::from_le_bytes(std::array::from_fn(|byte| bytes[1 + 4 * index + byte]));
         let ranges = std::array::from_fn(|index| word(1 + 2 * index)..word(2 + 2 * index));
-        Some((ReplicaId(bytes[0]), Self { have: word(0), ranges }))
+        Some((ReplicaId(bytes[0]), Self { received: word(0), ranges }))
     }
 
-    /// Appends the response to `part`.
-    pub fn encode(&self, sender: ReplicaId, part: &Part<'_>, out: &mut impl BufMut) {
+    /// Appends the ack for `fragment`.
+    pub fn encode(&self, sender: ReplicaId, fragment: &Fragment<'_>, out: &mut impl BufMut) {
         let mut bytes = [0; Self::BYTES];
         let mut rest = &mut bytes[..];
         rest.put_u8(sender.0);
-        rest.put_u32_le(self.have);
+        rest.put_u32_le(self.received);
         self.ranges.iter().flat_map(|range| [range.start, range.end]).for_each(|word| rest.put_u32_le(word));
         let total_bytes = Self::BYTES as u32;
-        Part { attempt: Self::FLAG, total_bytes, offset: 0, asks: false, bytes: &bytes, ..*part }.encode(out);
+        Fragment { attempt: Self::FLAG, total_bytes, offset: 0, asks: false, bytes: &bytes, ..*fragment }
+            .encode(out);
     }
 }

@@ -1,3 +1,5 @@
+//! Tests of the client message formats.
+
 use super::*;
 use proptest::prelude::*;
 
@@ -20,7 +22,7 @@ fn request_layout_is_the_documented_one() {
 }
 
 #[test]
-fn every_flaw_has_its_own_error() {
+fn malformed_input_reports_specific_error() {
     assert_eq!(Packet::parse(&[]), Err(MessageError::Empty));
     assert_eq!(Packet::parse(&[77]), Err(MessageError::UnknownTag(77)));
 
@@ -36,9 +38,9 @@ fn every_flaw_has_its_own_error() {
     longer.push(0);
     assert_eq!(Packet::parse(&longer), Err(MessageError::Length { what, declared: 3, actual: 4 }));
     for index in [1, 6, 7] {
-        let mut odd = bytes.clone();
-        odd[index] = 1;
-        assert_eq!(Packet::parse(&odd), Err(MessageError::Reserved(what)));
+        let mut corrupt = bytes.clone();
+        corrupt[index] = 1;
+        assert_eq!(Packet::parse(&corrupt), Err(MessageError::Reserved(what)));
     }
 
     let mut reply = Vec::new();
@@ -57,7 +59,7 @@ fn every_flaw_has_its_own_error() {
 }
 
 #[test]
-fn a_command_too_long_for_its_length_field_is_refused() {
+fn oversized_command_is_rejected() {
     let command = vec![0; 70_000];
     let request = ClientRequest { client: 1, request: 1, attempt: 1, command: &command };
     let refused = request.encode(&mut Vec::new());
@@ -86,21 +88,21 @@ proptest! {
         client: u64, request: u64, view: u64, leader: u8, status in 0u8..5,
         body in proptest::collection::vec(any::<u8>(), 0..200),
     ) {
-        let asked = ClientRequest { client, request, attempt: 3, command: &body };
-        let bytes = encoded(&asked);
-        prop_assert_eq!(Packet::parse(&bytes), Ok(Packet::Request(asked)));
+        let sent = ClientRequest { client, request, attempt: 3, command: &body };
+        let bytes = encoded(&sent);
+        prop_assert_eq!(Packet::parse(&bytes), Ok(Packet::Request(sent)));
         let mut copy = bytes.clone();
         ClientRequest::set_attempt(&mut copy, 4);
-        prop_assert_eq!(Packet::parse(&copy), Ok(Packet::Request(ClientRequest { attempt: 4, ..asked })));
+        prop_assert_eq!(Packet::parse(&copy), Ok(Packet::Request(ClientRequest { attempt: 4, ..sent })));
 
         let status = ReplyStatus::from_wire(status).unwrap();
-        let answer = ClientReply {
+        let reply = ClientReply {
             status, leader: ReplicaId(leader), view: View(view), client, request, attempt: 0x0102, result: &body,
         };
         let mut bytes = Vec::new();
-        answer.encode(&mut bytes);
-        prop_assert_eq!(bytes.len(), answer.encoded_bytes());
-        prop_assert_eq!(Packet::parse(&bytes), Ok(Packet::Reply(answer)));
+        reply.encode(&mut bytes);
+        prop_assert_eq!(bytes.len(), reply.encoded_bytes());
+        prop_assert_eq!(Packet::parse(&bytes), Ok(Packet::Reply(reply)));
     }
 
     #[test]

@@ -1,57 +1,59 @@
-//! Who votes, for an operator who changes it. The question is as long as the answer may be, as in [`super::copy`].
+//! The messages that promote and demote members. Requests are padded to prevent amplification.
 
-use super::{TAG_CHANGE_VOTE, TAG_VOTE_CHANGE};
-use crate::wire::fields::{MessageError, is_zero, reserved, split};
+use super::{TAG_CHANGE_REPLY, TAG_CHANGE_VOTE};
+use crate::wire::fields::{MessageError, check_reserved, is_zero, split};
 use bytes::BufMut;
 use electrode::types::ReplicaId;
 use zerocopy::byteorder::little_endian::U64;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-/// Length of a question.
+/// The padded length of a request.
 pub const CHANGE_VOTE_BYTES: usize = 512;
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
 struct Header {
     tag: u8,
-    /// Question: the member. Answer: how it stands.
-    first: u8,
-    /// Question: 1 if it shall vote. Answer: 0.
-    second: u8,
-    /// Question: 1 if nothing shall be changed. Answer: 0.
-    third: u8,
+    /// The member in a request, and the status in a reply.
+    member_or_status: u8,
+    /// 1 in a request to promote. 0 in a reply.
+    votes: u8,
+    /// 1 in a request for a dry run. 0 in a reply.
+    dry_run: u8,
     reserved: [u8; 4],
     nonce: U64,
 }
 
-fn put_header(tag: u8, [first, second, third]: [u8; 3], nonce: u64, out: &mut impl BufMut) {
-    out.put_slice(Header { tag, first, second, third, reserved: [0; 4], nonce: nonce.into() }.as_bytes());
+fn put_header(tag: u8, [member_or_status, votes, dry_run]: [u8; 3], nonce: u64, out: &mut impl BufMut) {
+    out.put_slice(
+        Header { tag, member_or_status, votes, dry_run, reserved: [0; 4], nonce: nonce.into() }.as_bytes(),
+    );
 }
 
-/// Asks the leader to give a member a vote, or to take it.
+/// A request to the leader to promote or demote a member.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct ChangeVote {
-    /// Echoed in the answer.
+    /// Echoed in the reply.
     pub nonce: u64,
     /// The member.
     pub member: ReplicaId,
-    /// Whether it shall vote.
+    /// `true` to promote, `false` to demote.
     pub votes: bool,
-    /// Only to be told whether it would be done.
+    /// Whether to only check that the change is possible.
     pub only_tries: bool,
 }
 
 impl ChangeVote {
     pub(super) fn parse(datagram: &[u8]) -> Result<Self, MessageError> {
         let what = "membership request";
-        let (header, room) = split::<Header>(what, datagram)?;
-        let is_sound = header.second < 2 && header.third < 2 && header.reserved == [0; 4];
-        reserved(what, is_sound && datagram.len() == CHANGE_VOTE_BYTES && is_zero(room))?;
+        let (header, padding) = split::<Header>(what, datagram)?;
+        let is_valid = header.votes < 2 && header.dry_run < 2 && header.reserved == [0; 4];
+        check_reserved(what, is_valid && datagram.len() == CHANGE_VOTE_BYTES && is_zero(padding))?;
         Ok(Self {
             nonce: header.nonce.get(),
-            member: ReplicaId(header.first),
-            votes: header.second == 1,
-            only_tries: header.third == 1,
+            member: ReplicaId(header.member_or_status),
+            votes: header.votes == 1,
+            only_tries: header.dry_run == 1,
         })
     }
 
@@ -67,53 +69,53 @@ impl ChangeVote {
     }
 }
 
-/// How a change stands.
+/// The status of a membership change.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Standing {
-    /// It is as it was wished.
+pub enum ChangeStatus {
+    /// The change is committed.
     Done,
-    /// It would be done.
+    /// A dry run found the change possible.
     Possible,
-    /// It is on its way: ask again.
+    /// The change is in progress. Repeat the request.
     UnderWay,
-    /// Another replica leads, or none.
+    /// The responder is not the leader.
     NotLeader,
-    /// It will not be done.
+    /// The change was refused.
     Refused,
 }
 
-impl Standing {
+impl ChangeStatus {
     const ALL: [Self; 5] = [Self::Done, Self::Possible, Self::UnderWay, Self::NotLeader, Self::Refused];
 }
 
-/// The answer, and what there is to say about it.
+/// The reply to a membership request.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub struct VoteAnswer<'a> {
-    /// From the question.
+pub struct ChangeReply<'a> {
+    /// The request's nonce.
     pub nonce: u64,
-    /// How it stands.
-    pub standing: Standing,
-    /// What it waits for, or why it is refused.
+    /// The status of the change.
+    pub standing: ChangeStatus,
+    /// What the change is waiting for, or why it was refused.
     pub text: &'a str,
 }
 
-impl<'a> VoteAnswer<'a> {
+impl<'a> ChangeReply<'a> {
     pub(super) fn parse(datagram: &'a [u8]) -> Result<Self, MessageError> {
         let what = "membership response";
         let (header, text) = split::<Header>(what, datagram)?;
-        let standing = Standing::ALL.into_iter().find(|standing| *standing as u8 == header.first);
-        let is_sound = (header.second, header.third, header.reserved) == (0, 0, [0; 4]);
-        reserved(what, is_sound && datagram.len() <= CHANGE_VOTE_BYTES)?;
-        let (Some(standing), Ok(text)) = (standing, std::str::from_utf8(text)) else {
+        let status = ChangeStatus::ALL.into_iter().find(|status| *status as u8 == header.member_or_status);
+        let is_valid = (header.votes, header.dry_run, header.reserved) == (0, 0, [0; 4]);
+        check_reserved(what, is_valid && datagram.len() <= CHANGE_VOTE_BYTES)?;
+        let (Some(status), Ok(text)) = (status, std::str::from_utf8(text)) else {
             return Err(MessageError::Reserved(what));
         };
-        Ok(Self { nonce: header.nonce.get(), standing, text })
+        Ok(Self { nonce: header.nonce.get(), standing: status, text })
     }
 
-    /// Appends the datagram to `out`: no more than was asked with.
+    /// Appends the datagram to `out`. The text is truncated so that the reply is no longer than a request.
     pub fn encode(&self, out: &mut impl BufMut) {
-        put_header(TAG_VOTE_CHANGE, [self.standing as u8, 0, 0], self.nonce, out);
+        put_header(TAG_CHANGE_REPLY, [self.standing as u8, 0, 0], self.nonce, out);
         let room = self.text.len().min(CHANGE_VOTE_BYTES - size_of::<Header>());
         let end = (0..=room).rfind(|at| self.text.is_char_boundary(*at)).unwrap_or(0);
         out.put_slice(&self.text.as_bytes()[..end]);
@@ -126,26 +128,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn question_and_answer_round_trip_and_nothing_else_is_one() {
-        let question = ChangeVote { nonce: 7, member: ReplicaId(3), votes: true, only_tries: false };
-        let mut asked = Vec::new();
-        question.encode(&mut asked);
-        assert_eq!(Packet::parse(&asked), Ok(Packet::ChangeVote(question)));
+    fn messages_round_trip_and_parse_strictly() {
+        let request = ChangeVote { nonce: 7, member: ReplicaId(3), votes: true, only_tries: false };
+        let mut request_bytes = Vec::new();
+        request.encode(&mut request_bytes);
+        assert_eq!(Packet::parse(&request_bytes), Ok(Packet::ChangeVote(request)));
         for (at, byte) in [(2, 2), (3, 2), (4, 1), (511, 1)] {
-            let mut bent = asked.clone();
-            bent[at] = byte;
-            assert!(Packet::parse(&bent).is_err(), "byte {at}");
+            let mut corrupt = request_bytes.clone();
+            corrupt[at] = byte;
+            assert!(Packet::parse(&corrupt).is_err(), "byte {at}");
         }
-        assert!(Packet::parse(&asked[..511]).is_err());
+        assert!(Packet::parse(&request_bytes[..511]).is_err());
 
         let text = "é".repeat(300);
-        let mut told = Vec::new();
-        VoteAnswer { nonce: 7, standing: Standing::Refused, text: &text }.encode(&mut told);
-        assert!(told.len() <= asked.len());
-        let Ok(Packet::VoteAnswer(answer)) = Packet::parse(&told) else { panic!("{told:?}") };
-        assert_eq!((answer.nonce, answer.standing), (7, Standing::Refused));
-        assert!(text.starts_with(answer.text) && answer.text.len() > 490);
-        told[1] = 5;
-        assert!(Packet::parse(&told).is_err());
+        let mut reply_bytes = Vec::new();
+        ChangeReply { nonce: 7, standing: ChangeStatus::Refused, text: &text }.encode(&mut reply_bytes);
+        assert!(reply_bytes.len() <= request_bytes.len());
+        let Ok(Packet::VoteAnswer(reply)) = Packet::parse(&reply_bytes) else { panic!("{reply_bytes:?}") };
+        assert_eq!((reply.nonce, reply.standing), (7, ChangeStatus::Refused));
+        assert!(text.starts_with(reply.text) && reply.text.len() > 490);
+        reply_bytes[1] = 5;
+        assert!(Packet::parse(&reply_bytes).is_err());
     }
 }

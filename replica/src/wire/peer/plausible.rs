@@ -1,14 +1,14 @@
-//! Numbers that no correct member sends.
+//! Range checks on the views and ops in peer messages.
 //!
-//! A member's word is believed, but not every number: a view or an op near the end of its range would be
-//! promised and stored, and leave no way on.
+//! Members trust each other, but a view or an op near the end of its range would be persisted, and would
+//! leave no room for progress.
 
 use super::{Identity, PeerMessage, ViewStart};
 use crate::wire::compat;
 use crate::wire::history::{Position, Timeline, VIEWS_MAX};
 use electrode::types::{OpNumber, View};
 
-/// More views than a group goes through in a very long life.
+/// More views than a group will ever go through.
 const VIEWS_AHEAD_MAX: u64 = 1 << 32;
 /// The gate word has 48 bits for an op.
 const OP_MAX: u64 = (1 << 48) - 1;
@@ -44,7 +44,7 @@ impl Identity {
 }
 
 impl PeerMessage {
-    /// The view that it is about.
+    /// Returns the view that the message refers to.
     pub(crate) fn view(&self) -> Option<View> {
         match self {
             Self::NeedPrepares { view, .. }
@@ -68,12 +68,12 @@ impl PeerMessage {
         }
     }
 
-    /// Whether a correct member can have sent this to a replica in view `own`.
+    /// Returns whether a correct member can have sent this to a replica in view `own`.
     pub fn is_plausible(&self, own: View) -> bool {
-        let views = |view: &View| compat::is_reachable(*view, own, VIEWS_AHEAD_MAX);
-        let ops = |op: &OpNumber| op.0 <= OP_MAX;
-        let starts = |start: &ViewStart| {
-            views(&start.origin) && ops(&start.length) && ops(&start.last_op) && ops(&start.commit)
+        let view_ok = |view: &View| compat::is_reachable(*view, own, VIEWS_AHEAD_MAX);
+        let op_ok = |op: &OpNumber| op.0 <= OP_MAX;
+        let start_ok = |start: &ViewStart| {
+            view_ok(&start.origin) && op_ok(&start.length) && op_ok(&start.last_op) && op_ok(&start.commit)
         };
         match self {
             Self::Hello { .. }
@@ -92,35 +92,46 @@ impl PeerMessage {
             Self::Introduction(it) => {
                 it.identity.is_plausible(own)
                     && Self::Info(it.info).is_plausible(own)
-                    && it.expects.is_none_or(|it| views(&it.view) && views(&it.start.view) && ops(&it.held))
+                    && it
+                        .expects
+                        .is_none_or(|it| view_ok(&it.view) && view_ok(&it.start.view) && op_ok(&it.held))
             }
-            Self::Place(place) => ops(&place.since) && place.member.index() < electrode::abi::MEMBERS_MAX,
-            Self::LogReport { log, .. } => views(&log.view) && ops(&log.last_op) && ops(&log.voters.since),
-            Self::Info(info) => info.voters.is_none_or(|(who, _)| ops(&who.since)),
-            Self::Voters { who, .. } => ops(&who.since),
-            Self::Met { in_view, held, .. } => views(in_view) && ops(held),
+            Self::Place(entry) => op_ok(&entry.since) && entry.member.index() < electrode::abi::MEMBERS_MAX,
+            Self::LogReport { log, .. } => {
+                view_ok(&log.view) && op_ok(&log.last_op) && op_ok(&log.voters.since)
+            }
+            Self::Info(info) => info.voters.is_none_or(|(voters, _)| op_ok(&voters.since)),
+            Self::Voters { who: voters, .. } => op_ok(&voters.since),
+            Self::Met { in_view, held, .. } => view_ok(in_view) && op_ok(held),
             Self::Suspect { view }
             | Self::StartViewChange { view }
             | Self::Fetching { view }
             | Self::AskStartView { view }
-            | Self::Recovery { view, .. } => views(view),
-            Self::NeedPrepares { view, have: one, upto: other }
-            | Self::GetState { view, after: one, upto: other } => views(view) && ops(one) && ops(other),
-            Self::Backlog { view, limit, .. } => views(view) && limit.as_ref().is_none_or(ops),
-            Self::Nack { view, have, after, upto } => views(view) && ops(have) && ops(after) && ops(upto),
-            Self::Stable { view, op } | Self::StateGone { view, oldest: op } => views(view) && ops(op),
+            | Self::Recovery { view, .. } => view_ok(view),
+            Self::NeedPrepares { view, have: from, upto: to }
+            | Self::GetState { view, after: from, upto: to } => view_ok(view) && op_ok(from) && op_ok(to),
+            Self::Backlog { view, limit, .. } => view_ok(view) && limit.as_ref().is_none_or(op_ok),
+            Self::Nack { view, have, after, upto } => {
+                view_ok(view) && op_ok(have) && op_ok(after) && op_ok(upto)
+            }
+            Self::Stable { view, op } | Self::StateGone { view, oldest: op } => view_ok(view) && op_ok(op),
             Self::DoViewChange { view, vote } | Self::DoViewChangeAmong { view, vote, .. } => {
-                views(view) && views(&vote.last_normal_view) && ops(&vote.last_op) && ops(&vote.commit)
+                view_ok(view)
+                    && view_ok(&vote.last_normal_view)
+                    && op_ok(&vote.last_op)
+                    && op_ok(&vote.commit)
             }
-            Self::StartView { view, start } => views(view) && starts(start),
-            Self::RecoveryResponse { view, start, .. } => views(view) && start.as_ref().is_none_or(starts),
+            Self::StartView { view, start } => view_ok(view) && start_ok(start),
+            Self::RecoveryResponse { view, start, .. } => {
+                view_ok(view) && start.as_ref().is_none_or(start_ok)
+            }
             Self::NewState { view, ordered_in, first, last, .. } => {
-                views(view) && views(ordered_in) && first <= last && ops(last)
+                view_ok(view) && view_ok(ordered_in) && first <= last && op_ok(last)
             }
-            Self::GetSnapshot { op, .. } | Self::AskFingerprint { op } | Self::CheckState { op } => ops(op),
-            Self::StateReport(report) => ops(&report.op),
-            Self::Fingerprint { op, oldest, .. } => ops(op) && oldest <= op,
-            Self::SnapshotChunk { view, op, .. } => views(view) && ops(op),
+            Self::GetSnapshot { op, .. } | Self::AskFingerprint { op } | Self::CheckState { op } => op_ok(op),
+            Self::StateReport(report) => op_ok(&report.op),
+            Self::Fingerprint { op, oldest, .. } => op_ok(op) && oldest <= op,
+            Self::SnapshotChunk { view, op, .. } => view_ok(view) && op_ok(op),
         }
     }
 }
@@ -132,8 +143,8 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn numbers_near_their_end_are_not_believed() {
-        let with = |view: u64, op: u64| {
+    fn out_of_range_numbers_are_implausible() {
+        let op_messages = |view: u64, op: u64| {
             let (view, op, payload) = (View(view), OpNumber(op), Bytes::new());
             let start = ViewStart { origin: view, length: op, last_op: op, commit: op };
             [
@@ -159,7 +170,7 @@ mod tests {
                 },
             ]
         };
-        let of_view = |view: u64| {
+        let view_messages = |view: u64| {
             let view = View(view);
             [
                 PeerMessage::Suspect { view },
@@ -170,13 +181,13 @@ mod tests {
             ]
         };
         let own = View(5);
-        let all = |view: u64, op: u64| with(view, op).into_iter().chain(of_view(view));
+        let all = |view: u64, op: u64| op_messages(view, op).into_iter().chain(view_messages(view));
         assert!(all(5, 1).all(|message| message.is_plausible(own)));
         assert!(all(5 + (1 << 32), OP_MAX).all(|message| message.is_plausible(own)));
         assert!(!all(6 + (1 << 32), 1).any(|message| message.is_plausible(own)));
         assert!(!all(u64::MAX, 1).any(|message| message.is_plausible(own)));
         for op in [OP_MAX + 1, u64::MAX] {
-            assert!(!with(5, op).iter().any(|message| message.is_plausible(own)));
+            assert!(!op_messages(5, op).iter().any(|message| message.is_plausible(own)));
             let op = OpNumber(op);
             assert!(!PeerMessage::GetSnapshot { op, offset: 0 }.is_plausible(own));
             assert!(!PeerMessage::AskFingerprint { op }.is_plausible(own));

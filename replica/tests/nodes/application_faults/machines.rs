@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use electrode_replica::{
-    Api, App, At, Batch, DiskApp, Halt, Image, MachineError, RestoreError, StateDigest, StateMachine, Typed,
-    Verb, pack, unpack,
+    Api, App, At, Batch, DiskApp, Halt, Image, MachineError, RequestKind, RestoreError, StateDigest,
+    StateMachine, Typed, pack, unpack,
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -217,7 +217,7 @@ impl StateMachine for Raw {
         self.1.restore(version, image)
     }
 
-    fn check(&self, _: &[u8], asked: Verb) -> Option<Verb> {
+    fn check(&self, _: &[u8], asked: RequestKind) -> Option<RequestKind> {
         self.0.try_call("raw check").ok().map(|()| asked)
     }
 

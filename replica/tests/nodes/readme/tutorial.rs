@@ -30,7 +30,7 @@ fn execute(node: &Node<Visits>, group: &Group, line: &str) -> Result<(), Box<dyn
         ["count", page] => println!("{}", node.read(page.into()).wait()?),
         ["role"] => println!("{:?}", node.status().role),
         ["learner", id, address] => println!("{:?}", members()?.move_to(id.parse()?, address.parse()?)?),
-        ["promote", id] => println!("{:?}", members()?.add(id.parse()?)?),
+        ["promote", id] => println!("{:?}", members()?.promote(id.parse()?)?),
         _ => println!("commands: visit PAGE, count PAGE, role, learner ID ADDRESS, promote ID"),
     }
     Ok(())

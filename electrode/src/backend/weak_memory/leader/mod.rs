@@ -1,5 +1,4 @@
-//! Three acks on two CPUs against rounds that begin, complete and give their slot to the next, and against stepping
-//! down: C4, L1 to L4, L8.
+//! Races three acks on two CPUs against a leader that starts rounds, reuses their slots and steps down (C4, L1 to L4, L8).
 
 mod scenarios;
 
@@ -9,12 +8,12 @@ use std::sync::Arc;
 
 use loom::sync::atomic::{AtomicU64, Ordering};
 
-use super::memory::{MEMBERS, Weak};
-use super::path::Path;
-use super::program::{self, Vote, Voted};
-use super::{Explored, Plant, Seen, explore, sound};
+use super::memory::{LoomMemory, MEMBERS};
+use super::path::RecountPath;
+use super::program::{self, Vote, VoteOutcome};
+use super::{Explored, Plant, Results, assert_sound, explore};
 use crate::abi::Verdict;
-use crate::backend::{Heard, Opening, RoundSlot, Wake, shared};
+use crate::backend::{LeaderProgress, Opening, RoundSlot, Wake, shared};
 use crate::endpoint::leader::Leader;
 use crate::endpoint::{Plants, Round};
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
@@ -25,53 +24,52 @@ const VIEW: View = View(3);
 const ORIGIN: Origin = Origin { group: 7, config_hash: 0xfeed, sender: Some(ReplicaId(0)), incarnation: 20 };
 const FIRST: Epoch = Epoch(1);
 
-/// What user space does.
+/// A step of user space.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
-enum Act {
-    /// L1, and then the Prepare leaves. Nothing happens where the window is full.
+enum Step {
+    /// Publishes a round (L1) and sends its Prepare, unless the window is full.
     Begin { op: u64, threshold: u32 },
-    /// L4, once.
+    /// Recounts once (L4).
     Recount,
-    /// Arms the doorbell and looks once more.
+    /// Arms the doorbell and polls once more.
     Sleep,
-    /// L8: freezes, and leads again in a new epoch.
+    /// Freezes, and leads again in a new epoch (L8).
     LeadAgain,
 }
 
-use Act::{Begin, LeadAgain, Recount, Sleep};
+use Step::{Begin, LeadAgain, Recount, Sleep};
 
-/// An ack on the wire: for the `begun`th round that user space began, from 1.
+/// An ack in flight. Rounds are numbered from 1, in the order in which they start.
 #[derive(Copy, Clone, Debug)]
 struct Ack {
     sender: u8,
-    begun: u64,
-    /// Made up by somebody: it is there before the Prepare has left.
+    round: u64,
+    /// The ack is forged, and may arrive before the Prepare is sent.
     early: bool,
 }
 
-const fn ack(sender: u8, begun: u64) -> Ack {
-    Ack { sender, begun, early: false }
+const fn ack(sender: u8, round: u64) -> Ack {
+    Ack { sender, round, early: false }
 }
 
-const fn early(sender: u8, begun: u64) -> Ack {
-    Ack { sender, begun, early: true }
+const fn early(sender: u8, round: u64) -> Ack {
+    Ack { sender, round, early: true }
 }
 
-/// A round that was begun.
 #[derive(Copy, Clone, Debug)]
-struct Begun {
+struct StartedRound {
     epoch: Epoch,
     op: OpNumber,
     threshold: u32,
 }
 
 struct User {
-    memory: Arc<Weak>,
+    memory: Arc<LoomMemory>,
     leader: Leader,
     epoch: Epoch,
-    /// How many Prepares have left. An ack whose Prepare has not is not there yet: its CPU goes on without it.
-    wire: Arc<AtomicU64>,
-    begun: Vec<Begun>,
+    /// The number of Prepares sent. A CPU skips an ack whose Prepare has not been sent yet.
+    prepares_sent: Arc<AtomicU64>,
+    started: Vec<StartedRound>,
     completed: Vec<(Epoch, OpNumber)>,
     asleep: bool,
 }
@@ -81,13 +79,13 @@ fn voters() -> ReplicaSet {
 }
 
 impl User {
-    fn act(&mut self, act: Act) {
-        match act {
+    fn step(&mut self, step: Step) {
+        match step {
             Begin { op, threshold } => self.begin(OpNumber(op), threshold),
             Recount => self.recount(),
             Sleep => {
                 shared::arm(&*self.memory, Wake { on_quorum: true, ..Wake::default() });
-                self.asleep = !self.leader.would_complete(&Path(Arc::clone(&self.memory)));
+                self.asleep = !self.leader.would_complete(&RecountPath(Arc::clone(&self.memory)));
             }
             LeadAgain => self.lead_again(),
         }
@@ -104,7 +102,7 @@ impl User {
             threshold,
             independent: false,
         };
-        if self.leader.obstacle(&round, self.memory.rounds.len() as u32).is_some() {
+        if self.leader.reject_reason(&round, self.memory.rounds.len() as u32).is_some() {
             return;
         }
         self.leader.begin(round);
@@ -113,12 +111,12 @@ impl User {
             &*self.memory,
             &RoundSlot { epoch, view, op, tag: 0, voters: voters(), threshold },
         );
-        self.begun.push(Begun { epoch, op, threshold });
-        self.wire.store(self.begun.len() as u64, Ordering::Release);
+        self.started.push(StartedRound { epoch, op, threshold });
+        self.prepares_sent.store(self.started.len() as u64, Ordering::Release);
     }
 
     fn recount(&mut self) {
-        let path = Path(Arc::clone(&self.memory));
+        let path = RecountPath(Arc::clone(&self.memory));
         let (epoch, completed) = (self.epoch, &mut self.completed);
         self.leader.recount(&path, MEMBERS, Plants::default(), |done| completed.push((epoch, done.last)));
     }
@@ -128,7 +126,7 @@ impl User {
         shared::freeze(memory);
         let frozen = shared::gate(memory);
         let Ok(()) = shared::await_writers(memory, || true, || Ok::<_, Infallible>(()));
-        if memory.plant != Plant::SameEpoch {
+        if memory.bug != Plant::SameEpoch {
             self.epoch = self.epoch.next();
         }
         self.leader.restart(self.epoch);
@@ -142,27 +140,34 @@ impl User {
                 leader: ReplicaId(0),
                 tail: OpNumber(0),
                 fresh: true,
-                heard: Heard::default(),
+                heard: LeaderProgress::default(),
             },
         );
     }
 
-    /// After everything: `seen` is every ack and what became of it.
-    fn check(&mut self, seen: &[(Ack, Voted)]) {
+    /// Checks the invariants at the end of an execution, given every ack and its outcome.
+    fn check(&mut self, results: &[(Ack, VoteOutcome)]) {
         self.recount();
-        let begun = |ack: &Ack| self.begun.get(ack.begun as usize - 1).copied();
-        let refused = |voted: &Voted| matches!(voted.verdict, Verdict::DropVoteStale | Verdict::PassFrozen);
-        let never = seen.iter().find(|(ack, voted)| begun(ack).is_none() && !refused(voted));
-        assert!(never.is_none(), "L2: counted for a round that never began: {:?}", never.map(|(ack, _)| ack));
-        for round in &self.begun {
+        let round_of = |ack: &Ack| self.started.get(ack.round as usize - 1).copied();
+        let refused =
+            |outcome: &VoteOutcome| matches!(outcome.verdict, Verdict::DropVoteStale | Verdict::PassFrozen);
+        let spurious = results.iter().find(|(ack, outcome)| round_of(ack).is_none() && !refused(outcome));
+        assert!(
+            spurious.is_none(),
+            "L2: counted for a round that never began: {:?}",
+            spurious.map(|(ack, _)| ack)
+        );
+        for round in &self.started {
             let acks = || {
-                seen.iter().filter(|(ack, _)| {
-                    begun(ack).is_some_and(|of| (of.epoch, of.op) == (round.epoch, round.op))
+                results.iter().filter(|(ack, _)| {
+                    round_of(ack).is_some_and(|acked_round| {
+                        (acked_round.epoch, acked_round.op) == (round.epoch, round.op)
+                    })
                 })
             };
             let sent: ReplicaSet = acks().map(|(ack, _)| ReplicaId(ack.sender)).collect();
             let completes = |v: &Verdict| matches!(v, Verdict::PassQuorum | Verdict::DropQuorumQuiet);
-            let crossed = acks().filter(|(_, voted)| completes(&voted.verdict)).count();
+            let crossed = acks().filter(|(_, outcome)| completes(&outcome.verdict)).count();
             assert!(
                 crossed <= usize::from(sent.len() >= round.threshold as usize),
                 "L3: {round:?} with acks of {sent:?} was completed {crossed} times"
@@ -176,11 +181,11 @@ impl User {
                 bits.difference(sent).is_empty(),
                 "C4: {round:?} has votes of {bits:?}, sent were {sent:?}"
             );
-            for (ack, voted) in acks() {
+            for (ack, outcome) in acks() {
                 assert!(
-                    bits.contains(ReplicaId(ack.sender)) || !counted(voted.verdict),
+                    bits.contains(ReplicaId(ack.sender)) || !counted(outcome.verdict),
                     "L2: the vote of {ack:?} ({:?}) is lost: {bits:?}",
-                    voted.verdict
+                    outcome.verdict
                 );
             }
             assert_eq!(
@@ -189,91 +194,92 @@ impl User {
                 "L3: {round:?} has votes of {bits:?}"
             );
         }
-        self.check_maxima(seen);
-        let woke = seen.iter().filter(|(_, voted)| voted.woke).count();
+        self.check_match_indexes(results);
+        let woke = results.iter().filter(|(_, outcome)| outcome.woke).count();
         assert!(woke <= 1, "one doorbell was taken {woke} times");
-        let crossed = seen
+        let crossed = results
             .iter()
-            .any(|(_, voted)| matches!(voted.verdict, Verdict::PassQuorum | Verdict::DropQuorumQuiet));
+            .any(|(_, outcome)| matches!(outcome.verdict, Verdict::PassQuorum | Verdict::DropQuorumQuiet));
         assert!(!self.asleep || !crossed || woke == 1, "a wake-up was lost");
     }
 
-    /// L2 and L4: maxima are what was acknowledged in this opening and counted, and completions follow from them.
-    fn check_maxima(&self, seen: &[(Ack, Voted)]) {
+    /// Checks that the match indexes reflect this epoch's counted acks (L2), and that they determine which rounds complete (L4).
+    fn check_match_indexes(&self, results: &[(Ack, VoteOutcome)]) {
         let mut acked = BTreeMap::new();
         for peer in voters().iter() {
             let ops = |only_counted: bool| {
-                let ours = seen.iter().filter(move |(ack, voted)| {
-                    ack.sender == peer.0 && (!only_counted || counted(voted.verdict))
+                let from_peer = results.iter().filter(move |(ack, outcome)| {
+                    ack.sender == peer.0 && (!only_counted || counted(outcome.verdict))
                 });
-                let rounds = ours.filter_map(|(ack, _)| self.begun.get(ack.begun as usize - 1));
+                let rounds = from_peer.filter_map(|(ack, _)| self.started.get(ack.round as usize - 1));
                 rounds.filter(|round| round.epoch == self.epoch).map(|round| round.op).max()
             };
-            let maximum = shared::acked(&*self.memory, self.epoch, peer);
-            let (most, least) = (ops(false).unwrap_or_default(), ops(true).unwrap_or_default());
+            let match_index = shared::acked(&*self.memory, self.epoch, peer);
+            let (max, min) = (ops(false).unwrap_or_default(), ops(true).unwrap_or_default());
             assert!(
-                (least..=most).contains(&maximum),
-                "L2: {peer} acked {least} to {most}, its maximum is {maximum}"
+                (min..=max).contains(&match_index),
+                "L2: {peer} acked {min} to {max}, its match index is {match_index}"
             );
-            acked.insert(peer, maximum);
+            acked.insert(peer, match_index);
         }
-        for (i, round) in self.begun.iter().enumerate().filter(|(_, round)| round.epoch == self.epoch) {
+        for (i, round) in self.started.iter().enumerate().filter(|(_, round)| round.epoch == self.epoch) {
             let holders = acked.values().filter(|op| **op >= round.op).count();
             let complete = self.completed.iter().filter(|done| **done == (round.epoch, round.op)).count();
-            let earlier = self.begun[..i].iter().filter(|before| before.epoch == self.epoch);
-            let earlier_are = earlier.clone().all(|b| self.completed.contains(&(b.epoch, b.op)));
-            let due = holders >= round.threshold as usize && earlier_are;
+            let earlier = self.started[..i].iter().filter(|before| before.epoch == self.epoch);
+            let earlier_completed = earlier.clone().all(|b| self.completed.contains(&(b.epoch, b.op)));
+            let due = holders >= round.threshold as usize && earlier_completed;
             assert_eq!(complete, usize::from(due), "L4: {round:?}, acked up to {acked:?}");
         }
     }
 }
 
-/// Whether an ack counted, as its verdict says.
+/// Returns whether an ack with this verdict was counted.
 fn counted(verdict: Verdict) -> bool {
     use Verdict::{DropQuorumQuiet, DropVote, DropVoteRepeated, PassQuorum};
     matches!(verdict, DropVote | DropVoteRepeated | PassQuorum | DropQuorumQuiet)
 }
 
-fn run(plant: Plant, scenario: &Scenario, verdicts: &Seen<Verdict>) {
+fn run(bug: Plant, scenario: &Scenario, verdicts: &Results<Verdict>) {
     let gate = GateWord { state: GateState::Lead, busy: false, epoch: FIRST, op: OpNumber(0) };
-    let memory = Arc::new(Weak::new(plant, gate, VIEW, 0, scenario.window));
+    let memory = Arc::new(LoomMemory::new(bug, gate, VIEW, 0, scenario.window));
     let mut leader = Leader::default();
     leader.restart(FIRST);
     let mut user = User {
         memory: Arc::clone(&memory),
         leader,
         epoch: FIRST,
-        wire: Arc::new(AtomicU64::new(0)),
-        begun: Vec::new(),
+        prepares_sent: Arc::new(AtomicU64::new(0)),
+        started: Vec::new(),
         completed: Vec::new(),
         asleep: false,
     };
-    scenario.before.iter().for_each(|act| user.act(*act));
-    let seen = Seen::default();
+    scenario.setup.iter().for_each(|step| user.step(*step));
+    let results = Results::default();
     let rounds = scenario.rounds();
     let cpus = scenario.acks.clone().map(|acks| {
-        let (memory, seen, rounds) = (Arc::clone(&memory), Arc::clone(&seen), rounds.clone());
-        let (wire, already) = (Arc::clone(&user.wire), user.begun.len() as u64);
+        let (memory, results, rounds) = (Arc::clone(&memory), Arc::clone(&results), rounds.clone());
+        let (prepares_sent, sent_before) = (Arc::clone(&user.prepares_sent), user.started.len() as u64);
         loom::thread::spawn(move || {
             for ack in acks {
-                if !ack.early && ack.begun > already && ack.begun > wire.load(Ordering::Acquire) {
+                if !ack.early && ack.round > sent_before && ack.round > prepares_sent.load(Ordering::Acquire)
+                {
                     continue;
                 }
-                let (epoch, op) = rounds[ack.begun as usize - 1];
-                let epoch = if plant == Plant::SameEpoch { FIRST } else { epoch };
-                let voted = program::vote(&memory, &vote(ack.sender, epoch, op));
-                seen.lock().expect("nobody panicked").push((ack, voted));
+                let (epoch, op) = rounds[ack.round as usize - 1];
+                let epoch = if bug == Plant::SameEpoch { FIRST } else { epoch };
+                let outcome = program::vote(&memory, &vote(ack.sender, epoch, op));
+                results.lock().expect("nobody panicked").push((ack, outcome));
             }
         })
     });
-    scenario.script.iter().for_each(|act| user.act(*act));
+    scenario.script.iter().for_each(|step| user.step(*step));
     cpus.into_iter().for_each(|cpu| cpu.join().expect("loom ends the execution first"));
-    let seen = seen.lock().expect("nobody panicked");
-    user.check(&seen);
+    let results = results.lock().expect("nobody panicked");
+    user.check(&results);
     let mut verdicts = verdicts.lock().expect("nobody panicked");
-    for (_, voted) in seen.iter() {
-        if !verdicts.contains(&voted.verdict) {
-            verdicts.push(voted.verdict);
+    for (_, outcome) in results.iter() {
+        if !verdicts.contains(&outcome.verdict) {
+            verdicts.push(outcome.verdict);
         }
     }
 }
@@ -290,20 +296,20 @@ struct Scenario {
     name: &'static str,
     window: usize,
     /// Rounds that begin before any program runs.
-    before: &'static [Act],
+    setup: &'static [Step],
     acks: [Vec<Ack>; 2],
-    script: &'static [Act],
+    script: &'static [Step],
     preemptions: Option<usize>,
     expected: &'static [Verdict],
 }
 
 impl Scenario {
-    /// Opening and op of each round, in the order in which they begin.
+    /// Returns the epoch and op of each round, in order.
     fn rounds(&self) -> Vec<(Epoch, OpNumber)> {
         let mut epoch = FIRST;
         let mut rounds = Vec::new();
-        for act in self.before.iter().chain(self.script) {
-            match act {
+        for step in self.setup.iter().chain(self.script) {
+            match step {
                 Begin { op, .. } => rounds.push((epoch, OpNumber(*op))),
                 LeadAgain => epoch = epoch.next(),
                 _ => {}
@@ -312,10 +318,10 @@ impl Scenario {
         rounds
     }
 
-    fn explore(&self, plant: Plant) -> Result<Explored, String> {
-        let verdicts = Seen::default();
+    fn explore(&self, bug: Plant) -> Result<Explored, String> {
+        let verdicts = Results::default();
         let (scenario, all) = (self.clone(), Arc::clone(&verdicts));
-        let explored = explore(self.preemptions, move || run(plant, &scenario, &all))?;
+        let explored = explore(self.preemptions, move || run(bug, &scenario, &all))?;
         let verdicts = verdicts.lock().expect("nobody panicked");
         for verdict in self.expected {
             assert!(
@@ -329,7 +335,7 @@ impl Scenario {
     }
 
     #[track_caller]
-    fn is_sound(&self) {
-        sound(self.name, self.explore(Plant::Nothing));
+    fn assert_sound(&self) {
+        assert_sound(self.name, self.explore(Plant::Nothing));
     }
 }

@@ -1,7 +1,7 @@
-//! Which acks meet which rounds, and what each broken rule is noticed by.
+//! The leader's scenarios, and the planted bugs that they must detect.
 
-use super::super::{Plant, caught};
-use super::Act::{Begin, LeadAgain, Recount, Sleep};
+use super::super::{Plant, assert_caught};
+use super::Step::{Begin, LeadAgain, Recount, Sleep};
 use super::{Scenario, ack, early};
 use crate::abi::Verdict::{
     DropQuorumQuiet, DropVote, DropVoteRepeated, DropVoteStale, PassFrozen, PassQuorum,
@@ -11,7 +11,7 @@ fn one_round() -> Scenario {
     Scenario {
         name: "three members complete a round of two",
         window: 1,
-        before: &[Begin { op: 1, threshold: 2 }],
+        setup: &[Begin { op: 1, threshold: 2 }],
         acks: [vec![ack(1, 1), ack(2, 1)], vec![ack(3, 1)]],
         script: &[Sleep, Recount],
         preemptions: Some(2),
@@ -23,7 +23,7 @@ fn repeated() -> Scenario {
     Scenario {
         name: "one member thrice does not complete a round of two",
         window: 1,
-        before: &[Begin { op: 1, threshold: 2 }],
+        setup: &[Begin { op: 1, threshold: 2 }],
         acks: [vec![ack(1, 1), ack(1, 1)], vec![ack(1, 1)]],
         script: &[Recount],
         preemptions: Some(3),
@@ -35,7 +35,7 @@ fn out_of_order() -> Scenario {
     Scenario {
         name: "a member's acks of two rounds overtake each other",
         window: 2,
-        before: &[Begin { op: 1, threshold: 2 }, Begin { op: 2, threshold: 2 }],
+        setup: &[Begin { op: 1, threshold: 2 }, Begin { op: 2, threshold: 2 }],
         acks: [vec![ack(1, 2), ack(2, 1)], vec![ack(1, 1)]],
         script: &[Recount],
         preemptions: Some(3),
@@ -47,7 +47,7 @@ fn reused() -> Scenario {
     Scenario {
         name: "a slot goes to the next round while the old one's acks arrive",
         window: 1,
-        before: &[Begin { op: 1, threshold: 1 }],
+        setup: &[Begin { op: 1, threshold: 1 }],
         acks: [vec![ack(1, 1), ack(1, 2)], vec![ack(2, 1)]],
         script: &[Recount, Begin { op: 2, threshold: 2 }],
         preemptions: Some(2),
@@ -57,17 +57,17 @@ fn reused() -> Scenario {
 
 fn too_early() -> Scenario {
     Scenario {
-        name: "an ack that is made up meets its round while it begins",
+        name: "a forged ack arrives while its round is published",
         acks: [vec![ack(2, 1), early(1, 2)], vec![ack(1, 1)]],
         ..reused()
     }
 }
 
-fn led_again() -> Scenario {
+fn new_epoch() -> Scenario {
     Scenario {
-        name: "the leader leads again while acks of its last opening arrive",
+        name: "the leader leads again while acks of its previous epoch arrive",
         window: 1,
-        before: &[Begin { op: 1, threshold: 2 }],
+        setup: &[Begin { op: 1, threshold: 2 }],
         acks: [vec![ack(1, 1), ack(1, 2)], vec![ack(2, 1)]],
         script: &[LeadAgain, Begin { op: 1, threshold: 2 }],
         preemptions: Some(2),
@@ -76,59 +76,59 @@ fn led_again() -> Scenario {
 }
 
 #[test]
-fn a_round_is_completed_once_by_distinct_members() {
-    [one_round(), repeated()].iter().for_each(Scenario::is_sound);
+fn round_completes_once_with_distinct_members() {
+    [one_round(), repeated()].iter().for_each(Scenario::assert_sound);
 }
 
 #[test]
-fn a_maximum_is_the_highest_op_whatever_comes_last() {
-    out_of_order().is_sound();
+fn match_index_survives_reordering() {
+    out_of_order().assert_sound();
 }
 
 #[test]
-fn a_vote_counts_only_in_its_round() {
-    [reused(), too_early()].iter().for_each(Scenario::is_sound);
+fn vote_counts_only_in_its_round() {
+    [reused(), too_early()].iter().for_each(Scenario::assert_sound);
 }
 
 #[test]
-fn old_votes_die_with_the_opening() {
-    led_again().is_sound();
+fn votes_of_old_epoch_do_not_count() {
+    new_epoch().assert_sound();
 }
 
 #[test]
-fn l1_a_round_published_without_releasing_is_noticed() {
-    caught(too_early().explore(Plant::RoundRelaxed), "L3");
+fn l1_relaxed_round_publish_is_detected() {
+    assert_caught(too_early().explore(Plant::RoundRelaxed), "L3");
 }
 
 #[test]
-fn l1_a_round_published_before_its_threshold_is_noticed() {
-    caught(too_early().explore(Plant::RoundPublishedFirst), "L3");
+fn l1_publish_before_threshold_is_detected() {
+    assert_caught(too_early().explore(Plant::RoundPublishedFirst), "L3");
 }
 
 #[test]
-fn l1_a_round_described_under_the_old_word_is_noticed() {
-    caught(reused().explore(Plant::RoundNotInvalidated), "L3");
+fn l1_missing_invalidation_is_detected() {
+    assert_caught(reused().explore(Plant::RoundNotInvalidated), "L3");
 }
 
 #[test]
-fn a8_a_vote_by_plain_or_is_noticed() {
-    caught(one_round().explore(Plant::VoteByOr), "L3");
-    caught(led_again().explore(Plant::VoteByOr), "C4");
+fn a8_vote_without_cas_is_detected() {
+    assert_caught(one_round().explore(Plant::VoteByOr), "L3");
+    assert_caught(new_epoch().explore(Plant::VoteByOr), "C4");
 }
 
 #[test]
-fn l2_a_maximum_that_is_stored_is_noticed() {
-    caught(out_of_order().explore(Plant::MaximumStored), "L2");
+fn l2_match_index_without_cas_is_detected() {
+    assert_caught(out_of_order().explore(Plant::MatchIndexStored), "L2");
 }
 
 #[test]
-fn l8_leading_again_in_the_same_epoch_is_noticed() {
-    caught(led_again().explore(Plant::SameEpoch), "L2");
+fn l8_epoch_reuse_is_detected() {
+    assert_caught(new_epoch().explore(Plant::SameEpoch), "L2");
 }
 
 #[test]
-fn a_wake_up_lost_between_looking_and_sleeping_is_noticed() {
+fn lost_wake_up_is_detected() {
     for plant in [Plant::FenceLeftOut, Plant::SwapNoBarrier] {
-        caught(one_round().explore(plant), "a wake-up was lost");
+        assert_caught(one_round().explore(plant), "a wake-up was lost");
     }
 }

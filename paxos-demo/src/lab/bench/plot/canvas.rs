@@ -1,4 +1,4 @@
-//! Curves and bars on axes, with whiskers.
+//! Renders line and bar charts with error bars as SVG.
 
 use std::ops::Range;
 
@@ -21,18 +21,16 @@ const COLOURS: [RGBColor; 8] = [
     RGBColor(0xee, 0xca, 0x3b),
 ];
 const FONT: &str = "sans-serif";
-/// Where the names of curves begin, from the left and from the top, and the height of a row of them.
+/// The top left corner of the legend.
 const LEGEND: (i32, i32) = (12, 34);
-const ROW: i32 = 17;
-/// Room below the axis: for three lines.
-const BELOW: u32 = 46;
+const LEGEND_ROW_HEIGHT: i32 = 17;
+/// Room for three lines of text.
+const X_LABEL_HEIGHT: u32 = 46;
 
-/// How numbers lie on the upright axis; the other begins at zero.
+/// The scale of the y axis. The x axis is always linear from zero.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Scale {
-    /// From zero.
     Linear,
-    /// By factors.
     Logarithmic,
 }
 
@@ -48,19 +46,19 @@ pub struct Point {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Curve {
     pub name: String,
-    /// Number of its colour.
+    /// An index into the palette.
     pub colour: usize,
-    /// Drawn thinner than the others: the slow ones of a backend's requests.
+    /// Whether the line is thin, as for tail latencies.
     pub thin: bool,
     pub points: Vec<Point>,
 }
 
-/// One of several things that are compared.
+/// One bar of a bar chart.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Bar {
-    /// What is written under it, in one line or several.
+    /// The label, which may have several lines.
     pub name: String,
-    /// Number of its colour.
+    /// An index into the palette.
     pub colour: usize,
     pub point: Point,
 }
@@ -71,26 +69,26 @@ enum Content {
     Bars(Vec<Bar>),
 }
 
-/// A picture before it is drawn.
+/// The data and labels of a chart.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Picture {
+pub struct Plot {
     title: String,
     y_label: String,
-    /// Stands behind the place.
+    /// Text appended to the footer.
     note: &'static str,
     content: Content,
 }
 
-type Drawn<T> = Result<T, String>;
+type DrawResult<T> = Result<T, String>;
 type Area<'s> = DrawingArea<SVGBackend<'s>, Shift>;
 type Chart<'a, 's, Y> = ChartContext<'a, SVGBackend<'s>, Cartesian2d<RangedCoordf64, Y>>;
 
-fn text(error: impl std::fmt::Display) -> String {
+fn error_text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
-impl Picture {
-    /// `labels`: of the level axis and of the upright one.
+impl Plot {
+    /// Creates a line chart. `labels` are those of the x and the y axis.
     pub fn curves(title: String, labels: [&str; 2], scale: Scale, curves: Vec<Curve>) -> Self {
         let [x_label, y_label] = labels.map(str::to_owned);
         Self { title, y_label, note: "", content: Content::Curves { x_label, scale, curves } }
@@ -100,7 +98,6 @@ impl Picture {
         Self { title, y_label: y_label.to_owned(), note: "", content: Content::Bars(bars) }
     }
 
-    /// With this at the foot, too.
     pub fn with_note(self, note: &'static str) -> Self {
         Self { note, ..self }
     }
@@ -113,7 +110,7 @@ impl Picture {
         }
     }
 
-    /// Its bars; none if it has curves.
+    /// Returns the bars, of which a line chart has none.
     pub fn bars_drawn(&self) -> &[Bar] {
         match &self.content {
             Content::Bars(bars) => bars,
@@ -121,18 +118,18 @@ impl Picture {
         }
     }
 
-    /// The file's text. `place` says where it was measured.
-    pub fn svg(&self, place: &str) -> Drawn<String> {
+    /// Renders the chart, with a description of the host in the footer.
+    pub fn svg(&self, host: &str) -> DrawResult<String> {
         let mut svg = String::new();
         {
             let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
-            area.fill(&WHITE).map_err(text)?;
+            area.fill(&WHITE).map_err(error_text)?;
             let style = |size: u32| (FONT, size).into_font().color(&BLACK.mix(0.8));
             let height = SIZE.1 as i32;
-            area.draw(&Text::new(self.title.clone(), (12, 10), style(14))).map_err(text)?;
-            let foot = [place, self.note].into_iter().filter(|part| !part.is_empty());
-            let foot = foot.collect::<Vec<_>>().join("; ");
-            area.draw(&Text::new(foot, (12, height - 18), style(10))).map_err(text)?;
+            area.draw(&Text::new(self.title.clone(), (12, 10), style(14))).map_err(error_text)?;
+            let footer = [host, self.note].into_iter().filter(|part| !part.is_empty());
+            let footer = footer.collect::<Vec<_>>().join("; ");
+            area.draw(&Text::new(footer, (12, height - 18), style(10))).map_err(error_text)?;
             match &self.content {
                 Content::Curves { x_label, scale, curves } => {
                     let top = draw_legend(&area, curves)?;
@@ -154,29 +151,29 @@ impl Picture {
                 }
                 Content::Bars(bars) => self.draw_bars(&area, bars)?,
             }
-            area.present().map_err(text)?;
+            area.present().map_err(error_text)?;
         }
         Ok(svg)
     }
 
-    /// Both axes with their numbers; without `x_label` there are none on the level one.
+    /// Draws both axes. Without `x_label`, the x axis has no ticks.
     fn axes<'a, 's, Y>(
         &self,
         area: &'a Area<'s>,
         x: Range<f64>,
         y: Y,
         x_label: Option<&str>,
-    ) -> Drawn<Chart<'a, 's, Y::CoordDescType>>
+    ) -> DrawResult<Chart<'a, 's, Y::CoordDescType>>
     where
         Y: AsRangedCoord<Value = f64>,
         Y::CoordDescType: Ranged<ValueType = f64> + ValueFormatter<f64>,
     {
         let mut chart = ChartBuilder::on(area)
-            .x_label_area_size(BELOW)
+            .x_label_area_size(X_LABEL_HEIGHT)
             .y_label_area_size(64)
             .build_cartesian_2d(x, y)
-            .map_err(text)?;
-        let number = |value: &f64| short(*value);
+            .map_err(error_text)?;
+        let number = |value: &f64| format_tick(*value);
         let mut mesh = chart.configure_mesh();
         mesh.y_desc(&self.y_label)
             .x_label_formatter(&number)
@@ -188,62 +185,63 @@ impl Picture {
             Some(label) => mesh.x_desc(label),
             None => mesh.disable_x_mesh().x_labels(0),
         };
-        mesh.draw().map_err(text)?;
+        mesh.draw().map_err(error_text)?;
         Ok(chart)
     }
 
-    fn draw_bars(&self, area: &Area<'_>, bars: &[Bar]) -> Drawn<()> {
+    fn draw_bars(&self, area: &Area<'_>, bars: &[Bar]) -> DrawResult<()> {
         let top = bars.iter().map(|bar| bar.point.quartiles[1]).fold(0.0, f64::max) * 1.15;
         let inner = area.margin(LEGEND.1, 26, 8, 24);
         let mut chart = self.axes(&inner, -0.5..bars.len() as f64 - 0.5, 0.0..top, None)?;
         let style = (FONT, 12).into_font().color(&BLACK.mix(0.8)).pos(Pos::new(HPos::Center, VPos::Top));
-        for (place, bar) in bars.iter().enumerate() {
-            let (x, colour) = (place as f64, COLOURS[bar.colour % COLOURS.len()]);
-            let box_ = Rectangle::new([(x - 0.35, 0.0), (x + 0.35, bar.point.y)], colour.mix(0.8).filled());
-            chart.draw_series([box_]).map_err(text)?;
+        for (index, bar) in bars.iter().enumerate() {
+            let (x, colour) = (index as f64, COLOURS[bar.colour % COLOURS.len()]);
+            let rectangle =
+                Rectangle::new([(x - 0.35, 0.0), (x + 0.35, bar.point.y)], colour.mix(0.8).filled());
+            chart.draw_series([rectangle]).map_err(error_text)?;
             let [low, high] = bar.point.quartiles;
             let whisker = ErrorBar::new_vertical(x, low, bar.point.y, high, BLACK.filled(), 10);
-            chart.draw_series([whisker]).map_err(text)?;
-            let label = Text::new(short(bar.point.y), (x + 0.05, high + top * 0.05), (FONT, 12));
-            chart.draw_series([label]).map_err(text)?;
-            let (middle, foot) = chart.backend_coord(&(x, 0.0));
+            chart.draw_series([whisker]).map_err(error_text)?;
+            let label = Text::new(format_tick(bar.point.y), (x + 0.05, high + top * 0.05), (FONT, 12));
+            chart.draw_series([label]).map_err(error_text)?;
+            let (middle, baseline) = chart.backend_coord(&(x, 0.0));
             for (row, line) in (0..).zip(bar.name.lines()) {
-                let at = (middle, foot + 5 + 14 * row);
-                area.draw(&Text::new(line.to_owned(), at, style.clone())).map_err(text)?;
+                let at = (middle, baseline + 5 + 14 * row);
+                area.draw(&Text::new(line.to_owned(), at, style.clone())).map_err(error_text)?;
             }
         }
         Ok(())
     }
 }
 
-/// Names above the picture, where they hide no point. Returns where the picture begins.
-fn draw_legend(area: &Area<'_>, curves: &[Curve]) -> Drawn<i32> {
+/// Draws the legend above the plot area, so that it hides no point. Returns the top of the plot area.
+fn draw_legend(area: &Area<'_>, curves: &[Curve]) -> DrawResult<i32> {
     let (mut x, mut y) = LEGEND;
     for curve in curves {
         let width = 34 + 7 * curve.name.len() as i32;
         if x + width > SIZE.0 as i32 {
-            (x, y) = (LEGEND.0, y + ROW);
+            (x, y) = (LEGEND.0, y + LEGEND_ROW_HEIGHT);
         }
-        area.draw(&PathElement::new([(x, y + 6), (x + 18, y + 6)], style_of(curve))).map_err(text)?;
-        area.draw(&Text::new(curve.name.clone(), (x + 23, y), (FONT, 12))).map_err(text)?;
+        area.draw(&PathElement::new([(x, y + 6), (x + 18, y + 6)], style_of(curve))).map_err(error_text)?;
+        area.draw(&Text::new(curve.name.clone(), (x + 23, y), (FONT, 12))).map_err(error_text)?;
         x += width;
     }
-    Ok(y + ROW + 5)
+    Ok(y + LEGEND_ROW_HEIGHT + 5)
 }
 
-fn draw_curves<Y>(mut chart: Chart<'_, '_, Y>, curves: &[Curve]) -> Drawn<()>
+fn draw_curves<Y>(mut chart: Chart<'_, '_, Y>, curves: &[Curve]) -> DrawResult<()>
 where
     Y: Ranged<ValueType = f64>,
 {
     for curve in curves {
         let style = style_of(curve);
         let line = curve.points.iter().map(|p| (p.x, p.y));
-        chart.draw_series(LineSeries::new(line, style)).map_err(text)?;
+        chart.draw_series(LineSeries::new(line, style)).map_err(error_text)?;
         let whiskers = curve
             .points
             .iter()
             .map(|p| ErrorBar::new_vertical(p.x, p.quartiles[0], p.y, p.quartiles[1], style.filled(), 6));
-        chart.draw_series(whiskers).map_err(text)?;
+        chart.draw_series(whiskers).map_err(error_text)?;
     }
     Ok(())
 }
@@ -253,8 +251,7 @@ fn style_of(curve: &Curve) -> ShapeStyle {
     ShapeStyle::from(&COLOURS[curve.colour % COLOURS.len()].mix(opacity)).stroke_width(width)
 }
 
-/// A number for an axis.
-fn short(value: f64) -> String {
+fn format_tick(value: f64) -> String {
     match value {
         v if v >= 10_000.0 => format!("{:.0} k", v / 1000.0),
         v if v >= 1000.0 => format!("{:.1} k", v / 1000.0),

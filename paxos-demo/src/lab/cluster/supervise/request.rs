@@ -1,5 +1,6 @@
-//! How a running `cluster` is asked to restart its replicas: whoever connects to a socket in its directory asks for it, and reads
-//! there what happens. The socket answers only as long as that `cluster` lives, whatever it leaves behind.
+//! The Unix socket for rolling restarts, in the cluster's directory.
+//!
+//! Connecting requests a restart, and the cluster reports its progress on the connection. A stale socket refuses connections.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
@@ -10,22 +11,18 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-/// The socket, in the cluster's directory.
-const NAME: &str = "rolling-restart";
+const SOCKET_NAME: &str = "rolling-restart";
 
-/// What whoever asked reads, a line of JSON each.
+/// A message to the requester, sent as one line of JSON.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum News {
-    /// It goes on.
+pub(super) enum Event {
     Progress(String),
-    /// All serve again.
     Done,
-    /// It does not go on.
     Failed(String),
 }
 
-/// Where requests arrive.
+/// The listening socket, which is removed on drop.
 #[derive(Debug)]
 pub(super) struct Requests {
     listener: UnixListener,
@@ -33,22 +30,22 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    /// Listens in the directory of a group that this process keeps up: a socket that is there is a dead one's.
+    /// Listens in `dir`. This process has locked the directory, so an existing socket is stale.
     pub fn listen(dir: &Path) -> io::Result<Self> {
-        let path = dir.join(NAME);
+        let path = dir.join(SOCKET_NAME);
         match fs::remove_file(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let listener = within(dir, UnixListener::bind)?;
+        let listener = with_socket_path(dir, UnixListener::bind)?;
         fs::set_permissions(&path, Permissions::from_mode(0o600))?;
         listener.set_nonblocking(true)?;
         Ok(Self { listener, path })
     }
 
-    /// Whoever has asked meanwhile.
-    pub fn next(&self) -> Option<Asker> {
-        self.listener.accept().ok().map(|(stream, _)| Asker(stream))
+    /// Accepts a pending request, without blocking.
+    pub fn accept(&self) -> Option<Requester> {
+        self.listener.accept().ok().map(|(stream, _)| Requester(stream))
     }
 }
 
@@ -58,33 +55,36 @@ impl Drop for Requests {
     }
 }
 
-/// Who asked, and reads on.
+/// The connection to the process that requested a restart.
 #[derive(Debug)]
-pub(super) struct Asker(UnixStream);
+pub(super) struct Requester(UnixStream);
 
-impl Asker {
-    /// An error if nobody reads it any more.
-    pub fn tell(&mut self, news: &News) -> io::Result<()> {
-        writeln!(self.0, "{}", serde_json::to_string(news)?)
+impl Requester {
+    /// Fails if the requester has disconnected.
+    pub fn send(&mut self, event: &Event) -> io::Result<()> {
+        writeln!(self.0, "{}", serde_json::to_string(event)?)
     }
 }
 
-/// Asks the `cluster` whose directory this is, and shows each piece of news.
-pub(super) fn ask(dir: &Path, mut show: impl FnMut(&str)) -> io::Result<Result<(), String>> {
-    for line in BufReader::new(within(dir, UnixStream::connect)?).lines() {
+/// Requests a rolling restart from the `cluster` in `dir`, and waits for the result.
+pub(super) fn request_restart(
+    dir: &Path,
+    mut on_progress: impl FnMut(&str),
+) -> io::Result<Result<(), String>> {
+    for line in BufReader::new(with_socket_path(dir, UnixStream::connect)?).lines() {
         match serde_json::from_str(&line?)? {
-            News::Progress(text) => show(&text),
-            News::Done => return Ok(Ok(())),
-            News::Failed(reason) => return Ok(Err(reason)),
+            Event::Progress(text) => on_progress(&text),
+            Event::Done => return Ok(Ok(())),
+            Event::Failed(reason) => return Ok(Err(reason)),
         }
     }
     Ok(Err("the cluster has exited".into()))
 }
 
-/// Calls with a path of the socket that is short enough for one, however long the directory's is.
-fn within<T>(dir: &Path, call: impl FnOnce(PathBuf) -> io::Result<T>) -> io::Result<T> {
+/// Calls `call` with a path to the socket that fits `sun_path`, however long `dir` is.
+fn with_socket_path<T>(dir: &Path, call: impl FnOnce(PathBuf) -> io::Result<T>) -> io::Result<T> {
     let dir = File::open(dir)?;
-    call(format!("/proc/self/fd/{}/{NAME}", dir.as_raw_fd()).into())
+    call(format!("/proc/self/fd/{}/{SOCKET_NAME}", dir.as_raw_fd()).into())
 }
 
 #[cfg(test)]
@@ -92,37 +92,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_socket_that_nobody_answers_is_replaced_however_long_its_path_is() {
+    fn stale_socket_is_replaced_under_long_path() {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("d".repeat(200));
         fs::create_dir(&dir).unwrap();
-        let fail = |_: &str| panic!("nobody answers");
-        assert_eq!(ask(&dir, fail).unwrap_err().kind(), ErrorKind::NotFound);
-        let dead = Requests::listen(&dir).unwrap();
-        fs::rename(dir.join(NAME), dir.join("kept")).unwrap();
-        drop(dead);
-        fs::rename(dir.join("kept"), dir.join(NAME)).unwrap();
-        // Children of other tests may hold its descriptor until they execute something.
-        let refused = std::iter::repeat_with(|| ask(&dir, fail)).find_map(Result::err).unwrap();
+        let fail = |_: &str| panic!("there is no listener");
+        assert_eq!(request_restart(&dir, fail).unwrap_err().kind(), ErrorKind::NotFound);
+        let stale = Requests::listen(&dir).unwrap();
+        fs::rename(dir.join(SOCKET_NAME), dir.join("kept")).unwrap();
+        drop(stale);
+        fs::rename(dir.join("kept"), dir.join(SOCKET_NAME)).unwrap();
+        // Children forked by other tests may hold the descriptor until they call exec.
+        let refused = std::iter::repeat_with(|| request_restart(&dir, fail)).find_map(Result::err).unwrap();
         assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
 
         let requests = Requests::listen(&dir).unwrap();
-        assert!(requests.next().is_none());
+        assert!(requests.accept().is_none());
         std::thread::scope(|scope| {
-            let answer = scope.spawn(|| {
+            let client = scope.spawn(|| {
                 let mut shown = String::new();
-                let outcome = ask(&dir, |progress| shown.push_str(progress)).unwrap();
+                let outcome = request_restart(&dir, |progress| shown.push_str(progress)).unwrap();
                 (shown, outcome)
             });
-            let mut asker = loop {
-                if let Some(asker) = requests.next() {
-                    break asker;
+            let mut requester = loop {
+                if let Some(requester) = requests.accept() {
+                    break requester;
                 }
                 std::thread::yield_now();
             };
-            asker.tell(&News::Progress("one\ntwo".into())).unwrap();
-            drop(asker);
-            let (shown, outcome) = answer.join().unwrap();
+            requester.send(&Event::Progress("one\ntwo".into())).unwrap();
+            drop(requester);
+            let (shown, outcome) = client.join().unwrap();
             assert_eq!((shown.as_str(), outcome), ("one\ntwo", Err("the cluster has exited".into())));
         });
         drop(requests);

@@ -1,134 +1,134 @@
-//! A rolling restart: one replica after the other, each when the group can spare it, with the program as it is on disk now.
+//! Rolling restart: restarts one replica at a time, when that is safe, with the executable now on disk.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::request::{Asker, News, Requests};
-use super::{Down, LOOK, Supervisor};
+use super::request::{Event, Requester, Requests};
+use super::{Down, POLL_INTERVAL, Supervisor};
 use crate::cli::stop::Stop;
 use crate::lab::cluster::ClusterError;
-use crate::lab::cluster::process::last_words;
+use crate::lab::cluster::process::read_log_tail;
 use crate::store::client::Client;
 use electrode_replica::node::config::Durability;
 use electrode_replica::node::safe_to_stop::StopCheck;
 use electrode_replica::node::status_client::leader;
 
-/// How long a replica may take to leave, or to come back: a large state has to be fetched.
-const PATIENCE: Duration = Duration::from_secs(600);
-/// What stands in the way for longer than this is told.
-const GLANCE: Duration = Duration::from_secs(1);
-/// A replica that has ended so often without having served does not come back.
-const DEATHS_MAX: u32 = 2;
+/// How long a replica may take to stop or to rejoin, which may include a large state transfer.
+const STEP_TIMEOUT: Duration = Duration::from_secs(600);
+/// The reason for a wait is reported after this delay.
+const REPORT_DELAY: Duration = Duration::from_secs(1);
+/// The restart is aborted if a replica crashes this often without becoming ready.
+const CRASHES_MAX: u32 = 2;
 
 impl Supervisor {
-    /// Restarts the group if somebody has asked for it. Whatever stands in the way, the group stays up.
-    pub(super) fn answer(&mut self, stop: &Stop) {
-        let Some(mut asker) = self.requests.as_ref().and_then(Requests::next) else { return };
+    /// Performs a rolling restart if one was requested. The group keeps running if it fails.
+    pub(super) fn handle_restart_request(&mut self, stop: &Stop) {
+        let Some(mut requester) = self.requests.as_ref().and_then(Requests::accept) else { return };
         println!("Restarting the replicas one by one ...");
         self.restarting = true;
-        let outcome = self.restart_all(&mut asker, stop);
+        let outcome = self.restart_all(&mut requester, stop);
         self.restarting = false;
-        let news = match outcome {
-            Ok(()) => News::Done,
+        let event = match outcome {
+            Ok(()) => Event::Done,
             Err(error) => {
                 eprintln!("Rolling restart incomplete: {error}");
-                News::Failed(error.to_string())
+                Event::Failed(error.to_string())
             }
         };
-        // Whoever asked may be gone.
-        let _ = asker.tell(&news);
+        // The requester may have disconnected.
+        let _ = requester.send(&event);
     }
 
-    fn restart_all(&mut self, asker: &mut Asker, stop: &Stop) -> Result<(), ClusterError> {
+    fn restart_all(&mut self, requester: &mut Requester, stop: &Stop) -> Result<(), ClusterError> {
         let spec = &self.cluster.spec;
         if (spec.replicas, spec.durability) == (1, Durability::Memory) {
             return Err(ClusterError::Needed(
                 "it is the only replica and holds the data only in memory".into(),
             ));
         }
-        try_out(&spec.program)?;
+        check_executable(&spec.program)?;
         let mut todo: Vec<usize> = (0..spec.replicas).filter(|id| self.down[*id].is_none()).collect();
-        // Who is down is started, too.
+        // Also start the replicas that are down.
         self.down.iter_mut().flatten().for_each(|down| *down = Down::Until(Instant::now()));
-        self.deaths.fill(0);
+        self.crashes.fill(0);
         let mut client = self.cluster.client()?;
         loop {
-            let leader = self.await_spare(&mut client, asker, stop)?;
+            let leader = self.await_safe_to_stop(&mut client, requester, stop)?;
             let Some(id) = take_next(&mut todo, leader) else { return Ok(()) };
-            tell(asker, format!("Restarting replica {id} ..."))?;
+            report_progress(requester, format!("Restarting replica {id} ..."))?;
             if let Some(process) = &self.cluster.replicas[id] {
-                process.dismiss();
-                self.leaving = Some(id);
+                process.request_graceful_stop();
+                self.stopping = Some(id);
             }
         }
     }
 
-    /// Waits until all replicas serve and any one of them may leave; returns who leads then.
-    fn await_spare(
+    /// Waits until all replicas are ready and any one can be stopped. Returns the leader.
+    fn await_safe_to_stop(
         &mut self,
         client: &mut Client,
-        asker: &mut Asker,
+        requester: &mut Requester,
         stop: &Stop,
     ) -> Result<usize, ClusterError> {
-        let since = Instant::now();
+        let started = Instant::now();
         let mut check = StopCheck::default();
-        let mut told = None;
+        let mut reported = None;
         loop {
-            self.tend()?;
-            if let Some(mut other) = self.requests.as_ref().and_then(Requests::next) {
-                let _ = other.tell(&News::Failed("another rolling restart is in progress".into()));
+            self.poll_replicas()?;
+            if let Some(mut other) = self.requests.as_ref().and_then(Requests::accept) {
+                let _ = other.send(&Event::Failed("another rolling restart is in progress".into()));
             }
-            if let Some(id) = self.deaths.iter().position(|deaths| *deaths >= DEATHS_MAX) {
-                return Err(ClusterError::KeepsEnding { id, log: last_words(&self.cluster.log_path(id)) });
+            if let Some(id) = self.crashes.iter().position(|crashes| *crashes >= CRASHES_MAX) {
+                return Err(ClusterError::KeepsEnding { id, log: read_log_tail(&self.cluster.log_path(id)) });
             }
-            let obstacle = if let Some(id) = self.absent() {
+            let blocker = if let Some(id) = self.unavailable_replica() {
                 format!("replica {id} is not ready")
             } else if self.cluster.spec.replicas == 1 {
                 return Ok(0);
             } else {
-                let look = client
+                let result = client
                     .status_client()
-                    .and_then(|client| check.wait(&client, None, LOOK))
+                    .and_then(|client| check.wait(&client, None, POLL_INTERVAL))
                     .map_err(ClusterError::system("query the status"))?;
-                match look {
+                match result {
                     (statuses, None) => return Ok(leader(&statuses).map_or(0, |replica| replica.id.index())),
-                    (_, Some(obstacle)) => obstacle.to_string(),
+                    (_, Some(blocker)) => blocker.to_string(),
                 }
             };
-            if since.elapsed() > PATIENCE {
-                return Err(ClusterError::Needed(obstacle));
+            if started.elapsed() > STEP_TIMEOUT {
+                return Err(ClusterError::Needed(blocker));
             }
-            if since.elapsed() > GLANCE && told.as_ref() != Some(&obstacle) {
-                tell(asker, format!("Waiting, because {obstacle}"))?;
-                told = Some(obstacle);
+            if started.elapsed() > REPORT_DELAY && reported.as_ref() != Some(&blocker) {
+                report_progress(requester, format!("Waiting, because {blocker}"))?;
+                reported = Some(blocker);
             }
-            stop.pause(LOOK)?;
+            stop.pause(POLL_INTERVAL)?;
         }
     }
 
-    /// A replica that is leaving, down or on its way back.
-    fn absent(&self) -> Option<usize> {
+    /// Returns a replica that is stopping, down or rejoining.
+    fn unavailable_replica(&self) -> Option<usize> {
         (0..self.down.len())
-            .find(|id| self.leaving == Some(*id) || self.down[*id].is_some() || self.joining[*id])
+            .find(|id| self.stopping == Some(*id) || self.down[*id].is_some() || self.joining[*id])
     }
 }
 
-/// Followers first: a leader that leaves gives its place away, and would give it to one that has to leave, too.
+/// Picks followers first, so that leadership is transferred only once.
 fn take_next(todo: &mut Vec<usize>, leader: usize) -> Option<usize> {
     let follower = todo.iter().position(|id| *id != leader);
     (!todo.is_empty()).then(|| todo.remove(follower.unwrap_or(0)))
 }
 
-/// Whoever stops listening stops the rest of it.
-fn tell(asker: &mut Asker, progress: String) -> Result<(), ClusterError> {
-    asker
-        .tell(&News::Progress(progress))
+/// Fails if the requester has disconnected, which cancels the rest of the restart.
+fn report_progress(requester: &mut Requester, progress: String) -> Result<(), ClusterError> {
+    requester
+        .send(&Event::Progress(progress))
         .map_err(ClusterError::system("reach the process that requested the restart"))
 }
 
-/// A file that is no program, or half of one, must not take the place of one that runs.
-fn try_out(program: &Path) -> Result<(), ClusterError> {
+/// Checks that the executable runs, so that a broken or half-copied file does not replace a working replica.
+fn check_executable(program: &Path) -> Result<(), ClusterError> {
     let failed = || ClusterError::system(format!("use {}", program.display()));
     let mut command = Command::new(program);
     let output = command.arg("--version").stdin(Stdio::null()).output().map_err(failed())?;
@@ -143,10 +143,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_leads_is_the_last() {
+    fn leader_restarts_last() {
         let mut todo = vec![0, 1, 2];
         assert_eq!(take_next(&mut todo, 0), Some(1));
-        assert_eq!(take_next(&mut todo, 2), Some(0), "another one leads by now");
+        assert_eq!(take_next(&mut todo, 2), Some(0), "the leader has changed");
         assert_eq!(take_next(&mut todo, 2), Some(2));
         assert_eq!(take_next(&mut todo, 1), None);
     }

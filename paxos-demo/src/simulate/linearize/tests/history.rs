@@ -1,18 +1,18 @@
-//! Histories made by playing them: clients call, an object answers at some moment in between, some never hear.
+//! Generates histories by simulating clients of a sequential object. Some requests get no response.
 
 use crate::simulate::linearize::number::{Answer, NumberKey, NumberOperation, Request};
 use crate::simulate::linearize::{Model, Operation};
 
-/// What is played.
+/// The parameters of a generated history.
 #[derive(Copy, Clone)]
 pub(super) struct Mix {
     pub clients: usize,
     pub operations: usize,
-    /// Of a hundred, so many get no answer.
+    /// The percentage of requests without a response.
     pub lost_percent: u32,
-    /// Writes bring numbers that no other brings; else one of three.
+    /// Whether written values are unique. Otherwise there are only three.
     pub unique: bool,
-    /// Of a hundred, so many of a tenth are Dels.
+    /// The share of deletes, as a percentage of one tenth of the requests.
     pub del_percent: u32,
 }
 
@@ -26,22 +26,22 @@ impl Mix {
     }
 }
 
-/// What a client does, in order.
+/// An invocation or a response, with the client's ID.
 #[derive(Copy, Clone, Debug)]
 pub(super) enum Event {
     Call(u64, Request),
     Answer(u64, Answer),
 }
 
-/// A client's request under way.
-enum Under {
+/// The state of a client's request in flight.
+enum InFlight {
     Called(usize),
-    Answering(usize, Answer),
+    Executed(usize, Answer),
 }
 
 pub(super) struct Script {
     operations: Vec<NumberOperation>,
-    names: Vec<u64>,
+    client_ids: Vec<u64>,
     rng: fastrand::Rng,
 }
 
@@ -49,23 +49,23 @@ impl Script {
     pub fn new(seed: u64, mix: Mix) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut operations: Vec<NumberOperation> = Vec::new();
-        let mut names: Vec<u64> = (0..mix.clients as u64).collect();
-        let mut called_as = Vec::new();
-        let mut under: Vec<Option<Under>> = (0..mix.clients).map(|_| None).collect();
-        // Without an answer, and perhaps still on their way.
-        let mut astray: Vec<Request> = Vec::new();
+        let mut client_ids: Vec<u64> = (0..mix.clients as u64).collect();
+        let mut callers = Vec::new();
+        let mut in_flight: Vec<Option<InFlight>> = (0..mix.clients).map(|_| None).collect();
+        // Abandoned requests, which may still take effect.
+        let mut abandoned: Vec<Request> = Vec::new();
         let mut state = None;
         let mut now = 0;
-        while operations.len() < mix.operations || under.iter().any(Option::is_some) {
+        while operations.len() < mix.operations || in_flight.iter().any(Option::is_some) {
             now += 1;
-            if !astray.is_empty() && rng.u32(0..8) == 0 {
-                let request = astray.swap_remove(rng.usize(0..astray.len()));
+            if !abandoned.is_empty() && rng.u32(0..8) == 0 {
+                let request = abandoned.swap_remove(rng.usize(0..abandoned.len()));
                 if rng.bool() {
                     state = NumberKey::apply(&state, &request).0;
                 }
             }
             let client = rng.usize(0..mix.clients);
-            under[client] = match under[client].take() {
+            in_flight[client] = match in_flight[client].take() {
                 None if operations.len() == mix.operations => None,
                 None => {
                     let number = operations.len() as i64 + 1;
@@ -79,35 +79,35 @@ impl Script {
                         _ => Request::Get,
                     };
                     operations.push(Operation { called: now, request, answered: None });
-                    called_as.push(names[client]);
-                    Some(Under::Called(operations.len() - 1))
+                    callers.push(client_ids[client]);
+                    Some(InFlight::Called(operations.len() - 1))
                 }
-                Some(Under::Called(i)) if rng.u32(0..100) < mix.lost_percent => {
-                    astray.push(operations[i].request);
-                    names[client] += mix.clients as u64;
+                Some(InFlight::Called(i)) if rng.u32(0..100) < mix.lost_percent => {
+                    abandoned.push(operations[i].request);
+                    client_ids[client] += mix.clients as u64;
                     None
                 }
-                Some(Under::Called(i)) => {
-                    let answer;
-                    (state, answer) = NumberKey::apply(&state, &operations[i].request);
-                    Some(Under::Answering(i, answer))
+                Some(InFlight::Called(i)) => {
+                    let response;
+                    (state, response) = NumberKey::apply(&state, &operations[i].request);
+                    Some(InFlight::Executed(i, response))
                 }
-                Some(Under::Answering(i, answer)) => {
-                    operations[i].answered = Some((now, answer));
+                Some(InFlight::Executed(i, response)) => {
+                    operations[i].answered = Some((now, response));
                     None
                 }
             };
         }
-        Self { operations, names: called_as, rng }
+        Self { operations, client_ids: callers, rng }
     }
 
-    /// Changes one answer into another that the request could get.
-    pub fn spoil(&mut self) {
+    /// Replaces one response with a random one of the same type.
+    pub fn corrupt(&mut self) {
         let i = self.rng.usize(0..self.operations.len());
         let number = self.rng.i64(0..4);
         let operation = &mut self.operations[i];
-        if let Some((_, answer)) = &mut operation.answered {
-            *answer = match operation.request {
+        if let Some((_, response)) = &mut operation.answered {
+            *response = match operation.request {
                 Request::Set(_) => return,
                 Request::Get if number == 3 => Answer::Absent,
                 Request::Get | Request::IncrBy(_) => Answer::Number(number),
@@ -123,10 +123,10 @@ impl Script {
 
     pub fn events(&self) -> Vec<Event> {
         let mut events = Vec::new();
-        for (operation, name) in self.operations.iter().zip(&self.names) {
-            events.push((operation.called, Event::Call(*name, operation.request)));
-            if let Some((at, answer)) = operation.answered {
-                events.push((at, Event::Answer(*name, answer)));
+        for (operation, client_id) in self.operations.iter().zip(&self.client_ids) {
+            events.push((operation.called, Event::Call(*client_id, operation.request)));
+            if let Some((at, response)) = operation.answered {
+                events.push((at, Event::Answer(*client_id, response)));
             }
         }
         events.sort_by_key(|(at, _)| *at);
@@ -134,8 +134,8 @@ impl Script {
     }
 }
 
-/// Makes a history wrong beyond doubt; false if it offers no occasion. Writes bring unique numbers.
-pub(super) fn plant(history: &mut Vec<NumberOperation>, kind: usize) -> bool {
+/// Makes a history with unique values non-linearizable. Returns `false` if it has no suitable read.
+pub(super) fn inject_anomaly(history: &mut Vec<NumberOperation>, kind: usize) -> bool {
     let number = |operation: &NumberOperation| match (operation.request, operation.answered) {
         (Request::Get, Some((_, Answer::Number(number)))) => Some(number),
         _ => None,
@@ -143,20 +143,20 @@ pub(super) fn plant(history: &mut Vec<NumberOperation>, kind: usize) -> bool {
     let Some(read) = (history.len() / 2..history.len()).find(|i| number(&history[*i]).is_some()) else {
         return false;
     };
-    let seen = number(&history[read]).expect("that is how it was found");
+    let seen = number(&history[read]).expect("the read returned a number");
     match kind {
-        // A number from nowhere: the write that brought it is taken out.
+        // Remove the write that produced a value that was read.
         0 => {
             let before = history.len();
             history.retain(|o| {
                 o.request != Request::Set(seen)
                     && !matches!((o.request, o.answered), (Request::IncrBy(_), Some((_, Answer::Number(n)))) if n == seen)
             });
-            // An increment without an answer may have brought it.
+            // An unanswered increment could also have produced it.
             history.retain(|o| o.request != Request::IncrBy(1) || o.answered.is_some());
             history.len() < before
         }
-        // A stale read: it sees once more, after all is over, what was overwritten since.
+        // Append a stale read of an overwritten value.
         1 => {
             let end = 1 + history.iter().filter_map(|o| o.answered).map(|(at, _)| at).max().unwrap_or(0);
             let last =
@@ -171,7 +171,7 @@ pub(super) fn plant(history: &mut Vec<NumberOperation>, kind: usize) -> bool {
             history.push(Operation { request: Request::Get, ..stale });
             true
         }
-        // A read of what is not written yet.
+        // Make a read return a value that is written only later.
         _ => {
             let end = 1 + history.iter().filter_map(|o| o.answered).map(|(at, _)| at).max().unwrap_or(0);
             history.push(Operation {
@@ -179,7 +179,7 @@ pub(super) fn plant(history: &mut Vec<NumberOperation>, kind: usize) -> bool {
                 request: Request::Set(-1),
                 answered: Some((end + 1, Answer::Done)),
             });
-            let (at, _) = history[read].answered.expect("that is how it was found");
+            let (at, _) = history[read].answered.expect("the read returned a number");
             history[read].answered = Some((at, Answer::Number(-1)));
             true
         }

@@ -1,75 +1,75 @@
-//! Commands and results in parts.
+//! Tests of fragmented commands and results.
 
 use super::*;
 use crate::wire::message::Sack;
 use proptest::prelude::*;
 
-/// A session with a command in parts under way, and that command.
-fn uploading(group: &Group, windows: usize) -> (Session, Vec<u8>, Instant) {
+/// Starts a write that spans the given number of windows.
+fn start_upload(group: &Group, windows: usize) -> (Session, Vec<u8>, Instant) {
     let command: Vec<u8> = (0..windows * 16 * 1300).map(|i| i as u8).collect();
     let mut session = Session::<()>::new(0);
     let now = Instant::now();
-    session.begin_as(group, Verb::Write, &command, now);
+    session.begin_as(group, RequestKind::Write, &command, now);
     (session, command, now)
 }
 
-/// Where the parts that are to be sent begin, and whether the last of them ends the command.
+/// Returns the offset of the first queued fragment, and whether the last one ends the command.
 fn window(group: &Group, session: &Session, command: &[u8]) -> (usize, bool) {
-    let parts: Vec<Part<'_>> = session
+    let fragments: Vec<Fragment<'_>> = session
         .packets()
         .map(|packet| match group.parse(packet) {
-            Some(Packet::Part(part)) => part,
+            Some(Packet::Part(fragment)) => fragment,
             other => panic!("{other:?}"),
         })
         .collect();
-    for (index, part) in parts.iter().enumerate() {
-        let offset = part.offset as usize;
-        assert_eq!(&command[offset..offset + part.bytes.len()], part.bytes);
-        assert_eq!(part.asks, index + 1 == parts.len());
+    for (index, fragment) in fragments.iter().enumerate() {
+        let offset = fragment.offset as usize;
+        assert_eq!(&command[offset..offset + fragment.bytes.len()], fragment.bytes);
+        assert_eq!(fragment.asks, index + 1 == fragments.len());
     }
-    let last = parts.last().unwrap();
-    (parts[0].offset as usize, last.offset as usize + last.bytes.len() == command.len())
+    let last = fragments.last().unwrap();
+    (fragments[0].offset as usize, last.offset as usize + last.bytes.len() == command.len())
 }
 
-fn have(session: &Session, have: usize) -> Packet<'static> {
-    Packet::Have(Have { client: session.id(), request: session.request(), have: have as u32 })
+fn ack(session: &Session, ack: usize) -> Packet<'static> {
+    Packet::Have(FragmentAck { client: session.id(), request: session.request(), have: ack as u32 })
 }
 
 #[test]
-fn a_leader_without_selective_acks_gets_one_window_per_ack() {
+fn leader_without_sack_gets_one_window_per_ack() {
     let group = group();
-    let (mut session, command, now) = uploading(&group, 3);
+    let (mut session, command, now) = start_upload(&group, 3);
     assert_eq!(window(&group, &session, &command), (0, false));
     assert_eq!(session.sends(), 0, "nothing that could be applied");
     let waits = Step::Wait(session.resend_at());
-    assert_eq!(session.on_packet(&group, &have(&session, 5000), now), Step::Send, "some of it was lost");
+    assert_eq!(session.on_packet(&group, &ack(&session, 5000), now), Step::Send, "some of it was lost");
     assert_eq!(window(&group, &session, &command), (5000, false));
-    for echo in [5000, 0, 4999, command.len(), usize::MAX] {
-        assert_eq!(session.on_packet(&group, &have(&session, echo), now), waits, "{echo}");
+    for ignored in [5000, 0, 4999, command.len(), usize::MAX] {
+        assert_eq!(session.on_packet(&group, &ack(&session, ignored), now), waits, "{ignored}");
     }
-    let stranger = Packet::Have(Have { client: session.id() ^ 1, request: 1, have: 6000 });
-    assert_eq!(session.on_packet(&group, &stranger, now), waits);
-    // Silence: a probe, and now the leader may say that it lost what it had.
+    let unrelated = Packet::Have(FragmentAck { client: session.id() ^ 1, request: 1, have: 6000 });
+    assert_eq!(session.on_packet(&group, &unrelated, now), waits);
+    // A timeout sends a probe, after which the leader's ack may move backwards.
     assert_eq!(session.on_time(&group, now + RETRY), Step::Send);
     assert_eq!((window(&group, &session, &command), session.packets().count()), ((0, false), 1));
-    assert_eq!(session.on_packet(&group, &have(&session, 100), now + RETRY), Step::Send);
+    assert_eq!(session.on_packet(&group, &ack(&session, 100), now + RETRY), Step::Send);
     assert_eq!(window(&group, &session, &command), (100, false));
-    // Another leader has nothing of it.
-    assert_eq!(session.on_reply(&group, &answer(&session, 1, ReplyStatus::NotLeader, 2), now), Step::Send);
+    // The upload restarts at a new leader.
+    assert_eq!(session.on_reply(&group, &reply_to(&session, 1, ReplyStatus::NotLeader, 2), now), Step::Send);
     assert_eq!((session.target(), window(&group, &session, &command)), (2, (0, false)));
     let end = command.len() - 10_000;
-    assert_eq!(session.on_packet(&group, &have(&session, end), now), Step::Send);
+    assert_eq!(session.on_packet(&group, &ack(&session, end), now), Step::Send);
     assert_eq!((session.sends(), window(&group, &session, &command)), (1, (end, true)));
-    assert_eq!(session.on_reply(&group, &answer(&session, 1, ReplyStatus::Ok, 2), now), Step::Done);
+    assert_eq!(session.on_reply(&group, &reply_to(&session, 1, ReplyStatus::Ok, 2), now), Step::Done);
 }
 
 #[test]
 fn one_slow_ack_does_not_delay_all_later_retries() {
     let group = group();
-    let (mut session, _, start) = uploading(&group, 3);
+    let (mut session, _, start) = start_upload(&group, 3);
     let now = start + RETRY / 2;
     for (bytes, interval) in [(5000, RETRY * 3 / 2), (10_000, RETRY)] {
-        assert_eq!(session.on_packet(&group, &have(&session, bytes), now), Step::Send);
+        assert_eq!(session.on_packet(&group, &ack(&session, bytes), now), Step::Send);
         assert_eq!(session.resend_at(), now + interval);
     }
 }
@@ -78,68 +78,67 @@ fn one_slow_ack_does_not_delay_all_later_retries() {
 fn reads_that_start_at_a_dead_member_do_not_lengthen_the_retry_interval() {
     let (group, mut session, mut now) = (group().reading_at(Some(2)), Session::<()>::new(0), Instant::now());
     for _ in 0..10 {
-        session.begin_as(&group, Verb::Read, b"get", now);
+        session.begin_as(&group, RequestKind::Read, b"get", now);
         assert_eq!(session.resend_at(), now + RETRY);
         while session.target() == 2 {
             now = session.resend_at();
             session.on_time(&group, now);
         }
-        let reply = answer(&session, session.request(), ReplyStatus::Ok, 0);
+        let reply = reply_to(&session, session.request(), ReplyStatus::Ok, 0);
         assert_eq!(session.on_reply(&group, &reply, now), Step::Done);
     }
 }
 
-/// Gives up at the end; what was answered before is told by `answers`.
-fn fate(answers: impl Fn(&Group, &mut Session, &[u8], Instant)) -> RequestError {
+/// Starts an upload, runs the callback, and returns the error at the request's timeout.
+fn timeout_error(respond: impl Fn(&Group, &mut Session, &[u8], Instant)) -> RequestError {
     let group = group();
-    let (mut session, command, now) = uploading(&group, 2);
-    answers(&group, &mut session, &command, now);
-    let Step::Failed(error) = session.on_time(&group, now + TIMEOUT) else { panic!("gives up") };
+    let (mut session, command, now) = start_upload(&group, 2);
+    respond(&group, &mut session, &command, now);
+    let Step::Failed(error) = session.on_time(&group, now + TIMEOUT) else { panic!("expected a timeout") };
     error
 }
 
 #[test]
-fn nothing_is_in_doubt_before_the_last_part_was_sent() {
+fn write_is_not_applied_before_last_fragment() {
     let try_again = |error| matches!(error, RequestError::TryAgain { .. });
-    let end = |group: &Group, session: &mut Session, command: &[u8], now| {
-        assert_eq!(session.on_packet(group, &have(session, command.len() - 1), now), Step::Send);
+    let send_last_fragment = |group: &Group, session: &mut Session, command: &[u8], now| {
+        assert_eq!(session.on_packet(group, &ack(session, command.len() - 1), now), Step::Send);
     };
-    let turned_down = |group: &Group, session: &mut Session, now| {
-        session.on_reply(group, &answer(session, 1, ReplyStatus::TryAgain, 0), now);
+    let refuse = |group: &Group, session: &mut Session, now| {
+        session.on_reply(group, &reply_to(session, 1, ReplyStatus::TryAgain, 0), now);
     };
-    assert!(try_again(fate(|_, _, _, _| {})));
-    assert!(!try_again(fate(end)));
-    assert!(!try_again(fate(|group, session, command, now| {
-        end(group, session, command, now);
-        turned_down(group, session, now);
+    assert!(try_again(timeout_error(|_, _, _, _| {})));
+    assert!(!try_again(timeout_error(send_last_fragment)));
+    assert!(!try_again(timeout_error(|group, session, command, now| {
+        send_last_fragment(group, session, command, now);
+        refuse(group, session, now);
     })));
-    // What was said to a later window says nothing about the copy before it.
-    assert!(!try_again(fate(|group, session, command, now| {
-        end(group, session, command, now);
+    // Refusing a later attempt does not settle an earlier one.
+    assert!(!try_again(timeout_error(|group, session, command, now| {
+        send_last_fragment(group, session, command, now);
         for n in [1, 3] {
             assert_eq!(session.on_time(group, now + n * RETRY), Step::Send);
         }
         assert_eq!((session.target(), session.sends()), (1, 3));
         assert_eq!(window(group, session, command), (command.len() - 1, true));
-        turned_down(group, session, now);
+        refuse(group, session, now);
     })));
 }
 
 #[test]
-fn a_silent_leader_of_a_command_in_parts_is_left() {
+fn upload_timeouts_rotate_through_members() {
     let group = group();
-    let (session, _, start) = uploading(&group, 3);
-    assert_eq!(targets_in_silence(&group, session, start), [0, 0, 1, 1, 2]);
+    let (session, _, start) = start_upload(&group, 3);
+    assert_eq!(targets_without_response(&group, session, start), [0, 0, 1, 1, 2]);
 }
 
-/// A session that reads a key.
-fn reading(group: &Group, now: Instant) -> Session {
+fn start_read(group: &Group, now: Instant) -> Session {
     let mut session = Session::<()>::new(0);
-    session.begin_as(group, Verb::Read, b"get", now);
+    session.begin_as(group, RequestKind::Read, b"get", now);
     session
 }
 
-/// Replica 0 says that the result is a long one.
+/// Delivers replica 0's announcement of a large result.
 fn announce(group: &Group, session: &mut Session, result: &[u8], now: Instant) -> Step {
     let (client, request) = (session.id(), session.request());
     let description = ClientReply::describe_large(result).to_vec();
@@ -149,13 +148,13 @@ fn announce(group: &Group, session: &mut Session, result: &[u8], now: Instant) -
 }
 
 #[test]
-fn a_long_result_is_pulled_and_never_torn() {
+fn download_resumes_and_never_mixes_results() {
     let group = group();
     let now = Instant::now();
-    let mut session = reading(&group, now);
+    let mut session = start_read(&group, now);
     let request = packet(&session).to_vec();
     let result: Vec<u8> = (0..5000).map(|i| i as u8).collect();
-    let announce = |session: &mut Session, of: &[u8]| announce(&group, session, of, now);
+    let announce = |session: &mut Session, bytes: &[u8]| announce(&group, session, bytes, now);
     let asks = |session: &Session| match group.parse(packet(session)) {
         Some(Packet::Have(have)) => have.have as usize,
         other => panic!("{other:?}"),
@@ -163,7 +162,7 @@ fn a_long_result_is_pulled_and_never_torn() {
     let send = |session: &mut Session, whole: &[u8], from: usize, to: usize, asks: bool| {
         let (client, request) = (session.id(), session.request());
         let (total_bytes, offset) = (whole.len() as u32, from as u32);
-        let part = Packet::Part(Part {
+        let fragment = Packet::Part(Fragment {
             client,
             request,
             attempt: 0,
@@ -172,16 +171,16 @@ fn a_long_result_is_pulled_and_never_torn() {
             asks,
             bytes: &whole[from..to],
         });
-        let step = session.on_packet(&group, &part, now);
-        let done = (step == Step::Done).then(|| session.take_result(&part));
+        let step = session.on_packet(&group, &fragment, now);
+        let done = (step == Step::Done).then(|| session.take_result(&fragment));
         (step, done)
     };
     assert_eq!(
-        (announce(&mut session, &result), asks(&session), session.pull_bytes()),
+        (announce(&mut session, &result), asks(&session), session.download_bytes()),
         (Step::Send, 0, Some(5000))
     );
     let waits = Step::Wait(session.resend_at());
-    assert_eq!(announce(&mut session, &result), waits, "known");
+    assert_eq!(announce(&mut session, &result), waits, "a duplicate announcement");
     assert!(matches!(send(&mut session, &result, 0, 1000, false).0, Step::Wait(_)));
     assert_eq!(send(&mut session, &result, 2000, 3000, true).0, Step::Wait(now + RETRY / 16));
     assert_eq!(
@@ -189,21 +188,21 @@ fn a_long_result_is_pulled_and_never_torn() {
         (Step::Send, 1000),
         "one was lost"
     );
-    // The question was lost, and asked again once; then the session reads again.
+    // The block request is retried once. Then the session repeats the read.
     let later = now + RETRY;
     assert_eq!((session.on_time(&group, later), asks(&session)), (Step::Send, 1000));
     assert_eq!(session.on_time(&group, later + RETRY), Step::Send);
-    assert_eq!(as_first(&session), request);
-    // Parts of two results of one length.
+    assert_eq!(as_first_attempt(&session), request);
+    // The fragments come from two different results of the same length.
     let other = vec![7; 5000];
     assert_eq!((announce(&mut session, &result), asks(&session)), (Step::Send, 1000), "it resumes");
     assert_eq!(send(&mut session, &result, 0, 2500, false).0, Step::Wait(session.resend_at()));
     assert_eq!(send(&mut session, &other, 2500, 5000, true).0, Step::Wait(session.resend_at()));
-    assert_eq!(as_first(&session), request);
-    // The leader does not have it any more.
+    assert_eq!(as_first_attempt(&session), request);
+    // The leader has evicted the result.
     assert_eq!(announce(&mut session, &result), Step::Send);
-    session.on_reply(&group, &answer(&session, READ | 1, ReplyStatus::TryAgain, 0), now);
-    assert_eq!(as_first(&session), request);
+    session.on_reply(&group, &reply_to(&session, READ | 1, ReplyStatus::TryAgain, 0), now);
+    assert_eq!(as_first_attempt(&session), request);
 
     assert_eq!(announce(&mut session, &result), Step::Send);
     assert_eq!(send(&mut session, &result, 0, 2500, true).0, Step::Send);
@@ -211,12 +210,12 @@ fn a_long_result_is_pulled_and_never_torn() {
     assert!(!session.is_busy());
 }
 
-/// An answer that took so long that another one was asked since: the result is where the answer came from.
+/// The announcement arrives after the session has moved to another member.
 #[test]
-fn a_long_result_is_pulled_from_the_one_that_has_it() {
+fn download_targets_announcing_member() {
     let group = group();
     let now = Instant::now();
-    let mut session = reading(&group, now);
+    let mut session = start_read(&group, now);
     let mut later = now;
     while session.target() == 0 {
         later = session.resend_at();
@@ -228,28 +227,28 @@ fn a_long_result_is_pulled_from_the_one_that_has_it() {
 }
 
 #[test]
-fn a_command_goes_whole_to_who_is_near_and_in_parts_to_anybody_else() {
+fn command_is_fragmented_only_for_remote_members() {
     let (group, now, command) = (group(), Instant::now(), [7; 5000]);
-    let begun = |target| {
-        let mut session = Session::<()>::new(target).beside(0);
-        session.begin_as(&group, Verb::Write, &command, now);
+    let start_write = |target| {
+        let mut session = Session::<()>::new(target).with_local_member(0);
+        session.begin_as(&group, RequestKind::Write, &command, now);
         session
     };
-    let joined = |session: &Session| -> Vec<u8> {
-        let part = |datagram| match group.parse(datagram) {
-            Some(Packet::Part(part)) => part.bytes,
+    let reassemble = |session: &Session| -> Vec<u8> {
+        let fragment = |datagram| match group.parse(datagram) {
+            Some(Packet::Part(fragment)) => fragment.bytes,
             other => panic!("{other:?}"),
         };
-        session.packets().flat_map(part).copied().collect()
+        session.packets().flat_map(fragment).copied().collect()
     };
-    assert_eq!(joined(&begun(1)), command);
+    assert_eq!(reassemble(&start_write(1)), command);
 
-    let mut session = begun(0);
+    let mut session = start_write(0);
     let whole = Packet::parse(&packet(&session)[HEADER_BYTES..]);
     assert!(matches!(whole, Ok(Packet::Request(request)) if request.command == command));
-    let elsewhere = answer(&session, 1, ReplyStatus::NotLeader, 1);
-    assert_eq!(session.on_reply(&group, &elsewhere, now), Step::Send);
-    assert_eq!((session.target(), joined(&session)), (1, command.to_vec()));
+    let redirect = reply_to(&session, 1, ReplyStatus::NotLeader, 1);
+    assert_eq!(session.on_reply(&group, &redirect, now), Step::Send);
+    assert_eq!((session.target(), reassemble(&session)), (1, command.to_vec()));
 }
 
 const TOTAL: u32 = 40_000;
@@ -264,10 +263,10 @@ fn feed(events: Vec<(u8, u8, [u32; 3])>) {
     let data = vec![7; TOTAL as usize];
     for (kind, member, [offset, start, end]) in events {
         if !session.is_busy() {
-            session.begin_as(&group, Verb::Read, &data, now);
+            session.begin_as(&group, RequestKind::Read, &data, now);
         }
         let (client, request, bytes) = (session.id(), session.request(), &data[..start as usize % 2000]);
-        let part = Part {
+        let fragment = Fragment {
             client,
             request,
             attempt: member.into(),
@@ -277,16 +276,16 @@ fn feed(events: Vec<(u8, u8, [u32; 3])>) {
             bytes,
         };
         let mut sack = Vec::new();
-        Sack { have: offset, ranges: [start..end, end..start, 0..0, 0..0] }.encode(
+        Sack { received: offset, ranges: [start..end, end..start, 0..0, 0..0] }.encode(
             ReplicaId(member),
-            &part,
+            &fragment,
             &mut sack,
         );
         match kind {
             0 => announce(&group, &mut session, &data, now),
-            1 => session.on_reply(&group, &answer(&session, request, ReplyStatus::NotLeader, member), now),
-            2 => session.on_packet(&group, &have(&session, offset as usize), now),
-            3..6 => session.on_packet(&group, &Packet::Part(part), now),
+            1 => session.on_reply(&group, &reply_to(&session, request, ReplyStatus::NotLeader, member), now),
+            2 => session.on_packet(&group, &ack(&session, offset as usize), now),
+            3..6 => session.on_packet(&group, &Packet::Part(fragment), now),
             6..12 => session.on_packet(&group, &Packet::parse(&sack).unwrap(), now),
             _ => {
                 now = now.max(session.resend_at());
@@ -307,17 +306,17 @@ proptest! {
 }
 
 #[test]
-fn fragments_that_the_leader_discarded_after_its_ack_are_sent_again() {
+fn reneged_fragments_are_resent() {
     let group = group();
-    let (mut session, _, mut now) = uploading(&group, 3);
+    let (mut session, _, mut now) = start_upload(&group, 3);
     let first = |session: &Session| match group.parse(session.packets().next().unwrap()) {
-        Some(Packet::Part(part)) => part.offset..part.offset + part.bytes.len() as u32,
+        Some(Packet::Part(fragment)) => fragment.offset..fragment.offset + fragment.bytes.len() as u32,
         other => panic!("{other:?}"),
     };
     let block = 4 * first(&session).end;
-    session.on_ack(&group, Some(0), &Sack { have: 0, ranges: [block..2 * block, 0..0, 0..0, 0..0] }, now);
+    session.on_ack(&group, Some(0), &Sack { received: 0, ranges: [block..2 * block, 0..0, 0..0, 0..0] }, now);
     // The first block has arrived, but the second is gone.
-    let sack = Sack { have: block, ..Sack::default() };
+    let sack = Sack { received: block, ..Sack::default() };
     session.on_ack(&group, Some(0), &sack, now);
     now += RETRY * 3;
     assert_eq!(session.on_time(&group, now), Step::Send);
@@ -328,11 +327,11 @@ fn fragments_that_the_leader_discarded_after_its_ack_are_sent_again() {
 #[test]
 fn lost_acks_do_not_inflate_the_round_trip_time() {
     let group = group();
-    let (mut session, _, mut now) = uploading(&group, 40);
+    let (mut session, _, mut now) = start_upload(&group, 40);
     let mut sack = Sack::default();
     for round in 0..8 {
         if let Some(Packet::Part(last)) = group.parse(session.packets().last().unwrap()) {
-            sack.have = last.offset + last.bytes.len() as u32;
+            sack.received = last.offset + last.bytes.len() as u32;
         }
         if round > 0 {
             assert!(session.resend_at() - now <= RETRY / 16, "round {round}");

@@ -1,3 +1,5 @@
+//! Tests of restoring a snapshot while it arrives.
+
 use std::io::Read;
 use std::sync::atomic::AtomicUsize;
 
@@ -52,27 +54,27 @@ fn start(op: OpNumber, total_bytes: usize) -> (IncomingSnapshot, Arc<AtomicUsize
 fn start_as(is_concurrent: bool, op: OpNumber, total_bytes: usize) -> (IncomingSnapshot, Arc<AtomicUsize>) {
     let restored = Arc::default();
     let counter = Arc::clone(&restored);
-    let machines = Maker::new(move || Counter(Arc::clone(&counter), is_concurrent));
-    let restorer = Restorer::new(machines.clone(), &machines.make());
+    let factory = Factory::new(move || Counter(Arc::clone(&counter), is_concurrent));
+    let restorer = Restorer::new(factory.clone(), &factory.make());
     (restorer.start(op, total_bytes as u64, 8), restored)
 }
 
 #[test]
-fn the_receiver_waits_for_the_state_machine() {
+fn receiver_waits_for_state_machine() {
     let bytes = snapshot(2 * QUEUED_BYTES);
     let ((mut incoming, restored), mut received) = (start(OP, bytes.len()), 0);
     for chunk in bytes.chunks(30_000) {
         incoming.write(received as u64, chunk);
         incoming.feed((received + chunk.len()) as u64, true);
         received += chunk.len();
-        assert!(received - restored.load(Ordering::SeqCst) <= QUEUED_BYTES + 3 * PART_BYTES);
+        assert!(received - restored.load(Ordering::SeqCst) <= QUEUED_BYTES + 3 * CHUNK_BYTES);
     }
     assert!(incoming.finish::<Counter>().unwrap().1 == bytes);
 }
 
 #[test]
 fn chunks_may_overlap_and_come_in_any_order() {
-    for length in [200, PART_BYTES, 2 * PART_BYTES - 1, 2 * PART_BYTES, 2 * PART_BYTES + 1] {
+    for length in [200, CHUNK_BYTES, 2 * CHUNK_BYTES - 1, 2 * CHUNK_BYTES, 2 * CHUNK_BYTES + 1] {
         let (bytes, (mut incoming, _)) = (snapshot(length), start(OP, length));
         for offset in (0..length).step_by(999).rev().chain([0]) {
             let received = if offset == 0 { length as u64 } else { 0 };
@@ -84,8 +86,8 @@ fn chunks_may_overlap_and_come_in_any_order() {
 }
 
 #[test]
-fn a_corrupt_or_mislabelled_snapshot_is_refused() {
-    let good = snapshot(3 * PART_BYTES);
+fn corrupt_or_mislabelled_snapshot_is_refused() {
+    let good = snapshot(3 * CHUNK_BYTES);
     let refusal = |op, bytes: &[u8]| {
         let (mut incoming, _) = start(op, bytes.len());
         incoming.write(0, bytes);
@@ -97,20 +99,20 @@ fn a_corrupt_or_mislabelled_snapshot_is_refused() {
         (60, "checksum"),
         (72, "panicked"),
         (73, "checksum"),
-        (2 * PART_BYTES, "checksum"),
+        (2 * CHUNK_BYTES, "checksum"),
     ] {
         let mut bytes = good.clone();
         bytes[at] = POISON;
         assert!(refusal(OP, &bytes).contains(reason), "byte {at}");
     }
-    assert!(refusal(OP, &good[..2 * PART_BYTES]).contains("checksum"));
+    assert!(refusal(OP, &good[..2 * CHUNK_BYTES]).contains("checksum"));
     assert!(refusal(OP.next(), &good).contains("declared op"));
 }
 
 #[test]
-fn an_abandoned_snapshot_frees_its_state_machine() {
-    let bytes = snapshot(3 * PART_BYTES);
-    for received in [0, 2 * PART_BYTES, bytes.len()] {
+fn abandoned_snapshot_frees_state_machine() {
+    let bytes = snapshot(3 * CHUNK_BYTES);
+    for received in [0, 2 * CHUNK_BYTES, bytes.len()] {
         let (mut incoming, restored) = start(OP, bytes.len());
         incoming.write(0, &bytes[..received]);
         incoming.feed(received as u64, true);
@@ -120,7 +122,7 @@ fn an_abandoned_snapshot_frees_its_state_machine() {
 }
 
 #[test]
-fn a_machine_that_may_share_state_sees_only_a_verified_snapshot_that_is_installed() {
+fn non_concurrent_restore_waits_for_verified_install() {
     let good = snapshot(2 * QUEUED_BYTES);
     let mut corrupt = good.clone();
     corrupt[QUEUED_BYTES] ^= 1;

@@ -1,4 +1,4 @@
-//! The threads: news by the descriptor, order, backpressure, and the end.
+//! Tests of the background threads: notification, ordering, backpressure and shutdown.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,32 +19,31 @@ fn open(files: impl Files + 'static) -> Opened {
     open_files(Arc::new(files), Durability::Disk, ID, HASH, true).unwrap()
 }
 
-/// Sleeps until there is news.
-fn news(storage: &mut dyn Storage) -> Result<Progress, StorageError> {
+fn wait_for_progress(storage: &mut dyn Storage) -> Result<Progress, StorageError> {
     let fd = storage.fd().expect("a descriptor");
     rustix::event::poll(&mut [PollFd::new(&fd, PollFlags::IN)], None).unwrap();
     storage.poll()
 }
 
 #[test]
-fn the_descriptor_tells_when_a_batch_is_on_disk() {
+fn descriptor_signals_durable_batches() {
     let mut opened = open(SimFiles::new());
     let storage = &mut *opened.storage;
     for op in 1..=50 {
         storage.append(&batch(op, op, op)).unwrap();
-        while news(storage).unwrap().durable < OpNumber(op) {}
+        while wait_for_progress(storage).unwrap().durable < OpNumber(op) {}
     }
     let fd = storage.fd().unwrap();
     let mut polled = [PollFd::new(&fd, PollFlags::IN)];
     let zero = rustix::event::Timespec { tv_sec: 0, tv_nsec: 0 };
-    assert_eq!(rustix::event::poll(&mut polled, Some(&zero)).unwrap(), 0, "no news, not readable");
+    assert_eq!(rustix::event::poll(&mut polled, Some(&zero)).unwrap(), 0, "not readable without progress");
     let (op, bytes) = state_at(30, 1);
     storage.snapshot(op, bytes).unwrap();
-    while news(storage).unwrap().snapshot < op {}
+    while wait_for_progress(storage).unwrap().snapshot < op {}
 }
 
 #[test]
-fn what_was_queued_is_on_disk_before_a_view_is() {
+fn save_state_flushes_queued_batches() {
     let files = SimFiles::new();
     let mut opened = open(files.clone());
     for op in 1..=200 {
@@ -60,39 +59,41 @@ fn what_was_queued_is_on_disk_before_a_view_is() {
     assert!(matches!(error, StorageError::NotContiguous { end: OpNumber(50), .. }), "{error}");
     opened.storage.append(&batch(102, 102, 7)).expect("a refusal changes nothing");
     drop(opened);
-    assert_eq!(open(files).log.len(), 102, "what is queued at the end is written");
+    assert_eq!(open(files).log.len(), 102, "a drop flushes the queue");
 }
 
-/// A directory whose syncs wait for a signal once it is closed, and that can panic.
+/// A directory whose syncs can be blocked and whose writes can be made to panic.
 #[derive(Clone, Default)]
-struct Slow {
+struct SlowFiles {
     files: SimFiles,
-    gate: Arc<(Mutex<bool>, Condvar)>,
+    blocked: Arc<(Mutex<bool>, Condvar)>,
     panics: Arc<AtomicBool>,
 }
 
-struct SlowWriter(Box<dyn FileWriter>, Slow);
+struct SlowWriter(Box<dyn FileWriter>, SlowFiles);
 
-impl Slow {
-    fn shut(&self, shut: bool) {
-        *self.gate.0.lock().unwrap() = shut;
-        self.gate.1.notify_all();
+impl SlowFiles {
+    fn block_syncs(&self, is_blocked: bool) {
+        *self.blocked.0.lock().unwrap() = is_blocked;
+        self.blocked.1.notify_all();
     }
 }
 
 impl FileWriter for SlowWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        assert!(!self.1.panics.load(Ordering::Relaxed), "as asked for");
+        assert!(!self.1.panics.load(Ordering::Relaxed), "injected panic");
         self.0.write(bytes)
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        drop(self.1.gate.1.wait_while(self.1.gate.0.lock().unwrap(), |shut| *shut).unwrap());
+        drop(
+            self.1.blocked.1.wait_while(self.1.blocked.0.lock().unwrap(), |is_blocked| *is_blocked).unwrap(),
+        );
         self.0.sync()
     }
 }
 
-impl Files for Slow {
+impl Files for SlowFiles {
     fn list(&self) -> io::Result<Vec<String>> {
         self.files.list()
     }
@@ -117,10 +118,10 @@ impl Files for Slow {
 }
 
 #[test]
-fn a_slow_disk_makes_the_replica_wait() {
-    let files = Slow::default();
+fn slow_disk_applies_backpressure() {
+    let files = SlowFiles::default();
     let mut opened = open(files.clone());
-    files.shut(true);
+    files.block_syncs(true);
     const BATCH_BYTES: usize = 1 << 20;
     let payload = Bytes::from(vec![1; BATCH_BYTES]);
     let (queued, count) = std::sync::mpsc::channel();
@@ -133,57 +134,56 @@ fn a_slow_disk_makes_the_replica_wait() {
         }
         opened
     });
-    // A group that is being written, and a full queue behind it, are all that gets through. Looking too early
-    // finds fewer.
+    // Only the group being written and one full queue are accepted. On a slow host the count may be lower.
     let mut sent = 0;
     while count.recv_timeout(std::time::Duration::from_millis(300)).is_ok() {
         sent += 1;
     }
-    files.shut(false);
+    files.block_syncs(false);
     let mut opened = appender.join().unwrap();
-    while news(&mut *opened.storage).unwrap().durable < OpNumber(batches) {}
-    let most = 2 * QUEUED_BYTES_MAX / BATCH_BYTES + 1;
-    assert!(sent <= most, "{sent} batches queued before a disk that does not move");
+    while wait_for_progress(&mut *opened.storage).unwrap().durable < OpNumber(batches) {}
+    let limit = 2 * QUEUED_BYTES_MAX / BATCH_BYTES + 1;
+    assert!(sent <= limit, "{sent} batches queued for a stalled disk");
 }
 
 #[test]
-fn batches_that_wait_share_one_fsync() {
-    let files = Slow::default();
+fn queued_batches_share_one_fsync() {
+    let files = SlowFiles::default();
     let mut opened = open(files.clone());
-    files.shut(true);
+    files.block_syncs(true);
     for op in 1..=1000 {
         opened.storage.append(&batch(op, op, op)).unwrap();
     }
     let before = files.files.operations();
-    files.shut(false);
-    while news(&mut *opened.storage).unwrap().durable < OpNumber(1000) {}
-    // The group that was under way and the one behind it: a write and a sync each.
+    files.block_syncs(false);
+    while wait_for_progress(&mut *opened.storage).unwrap().durable < OpNumber(1000) {}
+    // Two groups, with one write and one sync each.
     let operations = files.files.operations() - before;
     assert!(operations <= 4, "{operations} operations for 1000 batches");
 }
 
 #[test]
-fn a_thread_that_panics_ends_the_storage() {
-    let files = Slow::default();
+fn writer_panic_fails_storage() {
+    let files = SlowFiles::default();
     let mut opened = open(files.clone());
     files.panics.store(true, Ordering::Relaxed);
     opened.storage.append(&batch(1, 1, 1)).unwrap();
-    assert!(news(&mut *opened.storage).is_err());
-    assert!(opened.storage.install(View(0), OpNumber(0), None, &[]).is_err(), "and nobody waits for it");
+    assert!(wait_for_progress(&mut *opened.storage).is_err());
+    assert!(opened.storage.install(View(0), OpNumber(0), None, &[]).is_err(), "later calls do not block");
 }
 
 #[test]
-fn the_end_does_not_wait_for_a_snapshot() {
+fn shutdown_cancels_snapshot() {
     let mut opened = open(SimFiles::new());
     opened.storage.append(&batch(1, 1, 1)).unwrap();
-    let (begins, begun) = std::sync::mpsc::channel();
+    let (started, has_started) = std::sync::mpsc::channel();
     let endless = snapshot_of(1, move |out| {
-        let _ = begins.send(());
+        let _ = started.send(());
         loop {
             out.write_all(&[0; 1000])?;
         }
     });
     opened.storage.write_snapshot(endless).unwrap();
-    begun.recv().unwrap();
+    has_started.recv().unwrap();
     opened.storage.end();
 }

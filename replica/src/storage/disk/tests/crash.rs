@@ -1,42 +1,42 @@
-//! Random lives with random deaths: what is found afterwards is one moment of the life before, and none older
-//! than what was said to be on disk.
+//! Random operations and crashes. The recovered log must equal some earlier state that is no older than the
+//! last one reported as durable.
 
 use electrode::types::{OpNumber, View};
 use fastrand::Rng;
 use proptest::prelude::*;
 
-use super::model::{Held, batch, open, snapshot_of, state_at};
+use super::model::{LogModel, batch, open, snapshot_of, state_at};
 use crate::core::LogState;
 use crate::storage::Opened;
 use crate::storage::disk::Stepper;
 use crate::storage::files::{Fault, SimFiles};
 
-/// A replica's life, as its storage sees it.
-struct Life {
+/// One run of a replica, from opening its storage to the crash.
+struct Run {
     opened: Opened,
     stepper: Stepper,
-    /// All moments so far; the last one is now.
-    moments: Vec<Held>,
-    /// The newest of them that is known to be on disk.
+    /// Every state of the log so far. The last one is current.
+    states: Vec<LogModel>,
+    /// The index of the newest state that is known to be durable.
     durable: usize,
     /// Snapshots of this log, and the op of the newest that is known to be on disk.
-    own: Vec<(OpNumber, bytes::Bytes)>,
+    local_snapshots: Vec<(OpNumber, bytes::Bytes)>,
     snapshot: OpNumber,
-    /// No installation takes this back.
+    /// The commit number, below which no installation truncates.
     commit: u64,
     views: (u64, u64),
     nonce: u64,
 }
 
-impl Life {
-    fn now(&self) -> &Held {
-        self.moments.last().expect("a life has a beginning")
+impl Run {
+    fn current(&self) -> &LogModel {
+        self.states.last().expect("a run has an initial state")
     }
 
-    /// Does something; false once the storage has failed.
+    /// Performs a random operation. Returns false once the storage has failed.
     fn act(&mut self, rng: &mut Rng) -> bool {
         self.nonce += 1;
-        let end = self.now().end();
+        let end = self.current().end();
         let storage = &mut self.opened.storage;
         match rng.u8(..20) {
             0..=8 => {
@@ -44,97 +44,99 @@ impl Life {
                 if storage.append(&batch).is_err() {
                     return false;
                 }
-                let mut next = self.now().clone();
+                let mut next = self.current().clone();
                 next.append(batch);
-                self.moments.push(next);
+                self.states.push(next);
             }
             9..=12 => {
                 self.stepper.write();
             }
             13 => {
-                self.stepper.keep_house();
-                self.stepper.rest();
+                self.stepper.run_housekeeping();
+                self.stepper.sync_background();
             }
-            14 | 15 => self.commit = self.now().boundary(rng.u64(self.commit..=end)).max(self.commit),
+            14 | 15 => self.commit = self.current().boundary(rng.u64(self.commit..=end)).max(self.commit),
             16 if self.commit > 0 => {
                 let (op, bytes) = state_at(self.commit, self.nonce);
-                let asked = if rng.bool() {
-                    self.own.push((op, bytes.clone()));
+                let result = if rng.bool() {
+                    self.local_snapshots.push((op, bytes.clone()));
                     storage.snapshot(op, bytes)
                 } else {
                     let state = snapshot_of(op.0, move |out| out.write_all(&bytes));
-                    self.own.push((op, state.encode()));
-                    storage.write_snapshot(state).map(|given_back| assert_eq!(given_back, None))
+                    self.local_snapshots.push((op, state.encode()));
+                    storage.write_snapshot(state).map(|returned| assert_eq!(returned, None))
                 };
-                if asked.is_err() {
+                if result.is_err() {
                     return false;
                 }
             }
             17 => {
                 let views = (self.views.0 + rng.u64(0..3), self.views.1 + rng.u64(0..2));
-                // May be on disk even if the call fails: nothing is known about it then.
+                // The views may reach the disk even if the call fails.
                 if storage.save_state(View(views.0), View(views.1)).is_err() {
                     return false;
                 }
                 self.views = views;
-                self.durable = self.moments.len() - 1;
+                self.durable = self.states.len() - 1;
             }
             18 | 19 => {
                 let keep = rng.u64(self.commit..=end);
                 let op = keep + rng.u64(0..4);
                 let snapshot = (rng.bool() && op > self.base()).then(|| state_at(op, self.nonce));
-                let mut rest = self.now().clone();
+                let mut rest = self.current().clone();
                 rest.install(keep, snapshot.clone(), &[]);
-                let begin = rest.end();
+                let kept_end = rest.end();
                 // The first batch may begin within the snapshot.
                 let straddle = rest.batches.is_empty() && snapshot.is_some();
-                let mut first = if straddle { begin + 1 - rng.u64(0..begin.min(3)) } else { begin + 1 };
+                let mut first =
+                    if straddle { kept_end + 1 - rng.u64(0..kept_end.min(3)) } else { kept_end + 1 };
                 let mut entries = Vec::new();
                 for _ in 0..rng.u8(..6) {
                     self.nonce += 1;
-                    let last = first.max(begin + 1) + rng.u64(0..3);
+                    let last = first.max(kept_end + 1) + rng.u64(0..3);
                     entries.push(batch(first, last, self.nonce));
                     first = last + 1;
                 }
-                let mut next = self.now().clone();
+                let mut next = self.current().clone();
                 next.install(keep, snapshot.clone(), &entries);
-                self.moments.push(next);
+                self.states.push(next);
                 if self.opened.storage.install(View(0), OpNumber(keep), snapshot, &entries).is_err() {
                     return false;
                 }
-                self.durable = self.moments.len() - 1;
-                self.commit = self.commit.max(begin);
+                self.durable = self.states.len() - 1;
+                self.commit = self.commit.max(kept_end);
             }
             _ => {}
         }
-        self.look()
+        self.poll()
     }
 
     /// Op of the newest snapshot that may be on disk; an installation never brings an older one.
     fn base(&self) -> u64 {
-        self.own.iter().map(|(op, _)| op.0).max().unwrap_or(0).max(self.now().base())
+        self.local_snapshots.iter().map(|(op, _)| op.0).max().unwrap_or(0).max(self.current().base())
     }
 
-    /// Listens to what the storage says.
-    fn look(&mut self) -> bool {
+    /// Records the storage's progress. Returns false once the storage has failed.
+    fn poll(&mut self) -> bool {
         let Ok(progress) = self.opened.storage.poll() else { return false };
         self.snapshot = progress.snapshot;
-        // The earliest moment that it can mean.
-        let mut possible = self.moments[self.durable..].iter();
-        self.durable +=
-            possible.position(|held| held.end() == progress.durable.0).expect("some moment's end");
+        // Several states can end at this op, so this assumes the earliest.
+        let mut possible = self.states[self.durable..].iter();
+        self.durable += possible
+            .position(|model| model.end() == progress.durable.0)
+            .expect("some state ends at the durable op");
         true
     }
 }
 
-/// Opens what is there and compares it with the life before.
-fn begin(files: &SimFiles, before: Option<&Life>) -> Life {
-    let (opened, stepper) = open(files).expect("nothing that a crash leaves stops a replica");
+/// Opens the directory, and checks its contents against the previous run.
+fn restart(files: &SimFiles, before: Option<&Run>) -> Run {
+    let (opened, stepper) = open(files).expect("the storage opens after any crash");
     assert_ne!(opened.past.log_state(), LogState::Incomplete, "a crash alone never needs the operator");
-    let mut life = Life {
-        moments: Vec::new(),
+    let mut run = Run {
+        states: Vec::new(),
         durable: 0,
-        own: Vec::new(),
+        local_snapshots: Vec::new(),
         snapshot: OpNumber(0),
         commit: 0,
         views: (opened.persisted.view.0, opened.persisted.last_normal_view.0),
@@ -143,32 +145,32 @@ fn begin(files: &SimFiles, before: Option<&Life>) -> Life {
         stepper,
     };
     if let Some(before) = before {
-        let possible = &before.moments[before.durable..];
+        let possible = &before.states[before.durable..];
         assert!(
-            possible.iter().any(|held| held.matches(&life.opened, &before.own)),
+            possible.iter().any(|model| model.matches(&run.opened, &before.local_snapshots)),
             "found {:?} and {:?}, expected one of {possible:?}",
-            life.opened.snapshot,
-            life.opened.log
+            run.opened.snapshot,
+            run.opened.log
         );
-        let base = life.opened.snapshot.as_ref().map_or(OpNumber(0), |(op, _)| *op);
+        let base = run.opened.snapshot.as_ref().map_or(OpNumber(0), |(op, _)| *op);
         assert!(base >= before.snapshot, "a snapshot that was on disk is gone");
-        assert!(life.views >= before.views, "views went back");
-        life.nonce = before.nonce + 1000;
-        life.commit = before.commit;
+        assert!(run.views >= before.views, "views went back");
+        run.nonce = before.nonce + 1000;
+        run.commit = before.commit;
     }
-    let held = Held { installed: life.opened.snapshot.clone(), batches: life.opened.log.clone() };
-    let end = held.end();
-    life.moments.push(held);
-    assert_eq!(life.opened.storage.poll().unwrap().durable, OpNumber(end));
+    let model = LogModel { installed: run.opened.snapshot.clone(), batches: run.opened.log.clone() };
+    let end = model.end();
+    run.states.push(model);
+    assert_eq!(run.opened.storage.poll().unwrap().durable, OpNumber(end));
     // Only what was on disk counts as committed.
-    life.commit = life.now().boundary(life.commit.min(end));
-    life
+    run.commit = run.current().boundary(run.commit.min(end));
+    run
 }
 
 fn check(seed: u64) {
     let mut rng = Rng::with_seed(seed);
     let files = SimFiles::new();
-    let mut life = begin(&files, None);
+    let mut run = restart(&files, None);
     for _ in 0..4 {
         match rng.u8(..4) {
             0 => {}
@@ -177,19 +179,19 @@ fn check(seed: u64) {
             _ => files.fault_at(files.operations() + rng.u64(..60), Fault::Stops),
         }
         for _ in 0..rng.usize(..80) {
-            if !life.act(&mut rng) {
-                // D5: for ever.
-                assert!(life.opened.storage.poll().is_err());
-                assert!(life.opened.storage.append(&batch(1, 1, 1)).is_err());
-                assert!(life.opened.storage.save_state(View(9), View(9)).is_err());
-                assert!(life.opened.storage.install(View(0), OpNumber(0), None, &[]).is_err());
+            if !run.act(&mut rng) {
+                // D5: the failure is permanent.
+                assert!(run.opened.storage.poll().is_err());
+                assert!(run.opened.storage.append(&batch(1, 1, 1)).is_err());
+                assert!(run.opened.storage.save_state(View(9), View(9)).is_err());
+                assert!(run.opened.storage.install(View(0), OpNumber(0), None, &[]).is_err());
                 break;
             }
         }
         if rng.bool() {
             files.kill();
             if rng.bool() {
-                life = begin(&files, Some(&life));
+                run = restart(&files, Some(&run));
             } else {
                 // The power fails during the next start.
                 files.fault_at(files.operations() + rng.u64(..20), Fault::Stops);
@@ -197,14 +199,14 @@ fn check(seed: u64) {
             }
         }
         files.lose_power(&mut rng);
-        life = begin(&files, Some(&life));
+        run = restart(&files, Some(&run));
     }
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(600))]
     #[test]
-    fn after_any_crash_one_moment_is_found(seed: u64) {
+    fn crash_recovers_a_consistent_state(seed: u64) {
         check(seed);
     }
 }

@@ -1,4 +1,4 @@
-//! Bytes that are not what was written: refused, or cut off if nobody was told of them; never a panic.
+//! Tests with corrupted files. Opening must fail or truncate the tail, and never panic.
 
 use std::collections::BTreeMap;
 
@@ -28,8 +28,8 @@ fn directory(contents: &Directory) -> SimFiles {
     files
 }
 
-/// Three segments and a snapshot, each batch synced by itself, the last two together. Returns the log behind
-/// the snapshot, and where the last segment's last group begins.
+/// Builds three segments and a snapshot. Only the last two batches share a sync. Returns the files, the log
+/// after the snapshot, and the offset of the last group.
 fn example() -> (Directory, Vec<LogEntry>, usize) {
     let files = SimFiles::new();
     let (mut opened, stepper) = open(&files).unwrap();
@@ -43,10 +43,10 @@ fn example() -> (Directory, Vec<LogEntry>, usize) {
         if op == 8 {
             let (op, bytes) = state_at(3, 1);
             opened.storage.snapshot(op, bytes).unwrap();
-            stepper.keep_house();
+            stepper.run_housekeeping();
         }
     }
-    while stepper.keep_house() || stepper.write() {}
+    while stepper.run_housekeeping() || stepper.write() {}
     let segments = || contents(&files).into_iter().filter(|(name, _)| name.starts_with("wal-"));
     let before: Vec<_> = segments().map(|(_, bytes)| unpadded(&bytes).len()).collect();
     assert!(before.len() >= 3, "{before:?}");
@@ -62,22 +62,22 @@ fn example() -> (Directory, Vec<LogEntry>, usize) {
     (contents(&files), log, *before.last().unwrap())
 }
 
-fn refused(contents: &Directory) -> StorageError {
+fn open_error(contents: &Directory) -> StorageError {
     let before = directory(contents);
     let error = open(&before).err().expect("refused");
-    assert_eq!(&self::contents(&before), contents, "what is refused is left alone");
+    assert_eq!(&self::contents(&before), contents, "a rejected directory is unchanged");
     error
 }
 
 #[test]
-fn every_damaged_bit_is_refused_but_in_the_last_group() {
+fn bit_flips_before_last_group_are_rejected() {
     let (good, log, last_group) = example();
     let last = good.keys().rfind(|name| name.starts_with("wal-")).unwrap().clone();
     assert_eq!(open(&directory(&good)).unwrap().0.log, log);
     let (mut refusals, mut repairs) = (0, 0);
     for (name, bytes) in &good {
         if name == "replica.json" {
-            continue; // Its own test.
+            continue; // Tested separately.
         }
         for at in 0..bytes.len() {
             let mut bad = good.clone();
@@ -98,7 +98,7 @@ fn every_damaged_bit_is_refused_but_in_the_last_group() {
                 let (opened, _) = open(&directory(&bad)).unwrap();
                 assert_eq!((&opened.log, opened.past.log_state()), (&log, LogState::Uncertain), "{at}");
             } else {
-                let error = refused(&bad);
+                let error = open_error(&bad);
                 assert!(matches!(&error, StorageError::Damaged { .. }), "{name} {at}: {error}");
                 assert!(error.to_string().contains(name.as_str()), "{name} {at}: {error}");
                 refusals += 1;
@@ -109,7 +109,7 @@ fn every_damaged_bit_is_refused_but_in_the_last_group() {
 }
 
 #[test]
-fn a_torn_end_is_cut_off_wherever_it_is_torn() {
+fn torn_tail_is_truncated_at_any_offset() {
     let (good, log, last_group) = example();
     let last = good.keys().rfind(|name| name.starts_with("wal-")).unwrap().clone();
     for end in last_group..unpadded(&good[&last]).len() {
@@ -120,7 +120,7 @@ fn a_torn_end_is_cut_off_wherever_it_is_torn() {
         let whole = opened.log.len();
         assert_eq!(opened.log, log[..whole]);
         assert!(whole == log.len() - 2 || whole == log.len() - 1);
-        // The log goes on where it was cut, and nothing of the torn end comes back.
+        // The log continues at the truncation point, and the torn bytes do not reappear.
         let next = OpNumber(opened.log.last().unwrap().last.0 + 1);
         opened.storage.append(&batch(next.0, next.0, 99)).unwrap();
         stepper.write();
@@ -131,26 +131,26 @@ fn a_torn_end_is_cut_off_wherever_it_is_torn() {
     }
 }
 
-/// A machine that was off for months: what was on disk when it went is known, so it is no torn end.
+/// The watermark distinguishes such damage from a torn tail.
 #[test]
-fn what_is_missing_since_the_replica_rested_is_looked_for() {
+fn damage_below_watermark_marks_log_incomplete() {
     let (good, log, last_group) = example();
     let files = directory(&good);
     let (opened, stepper) = open(&files).unwrap();
-    stepper.rest();
+    stepper.sync_background();
     drop(opened);
     let good = contents(&files);
     let last = good.keys().rfind(|name| name.starts_with("wal-")).unwrap().clone();
     let length = good[&last].len();
     let whole = directory(&good);
-    assert!(!open(&whole).unwrap().0.past.forgot());
+    assert!(!open(&whole).unwrap().0.past.needs_recovery());
     for at in last_group..length {
         let (mut damaged, mut shorter) = (good.clone(), good.clone());
         damaged.get_mut(&last).unwrap()[at] ^= 1;
         shorter.get_mut(&last).unwrap().truncate(at);
         for files in [damaged, shorter] {
             let (opened, _) = open(&directory(&files)).unwrap();
-            assert!(opened.past.forgot(), "{at}");
+            assert!(opened.past.needs_recovery(), "{at}");
             assert!(opened.log.len() < log.len());
             assert!(opened.warnings[0].contains("acknowledged entries after it"));
         }
@@ -158,16 +158,16 @@ fn what_is_missing_since_the_replica_rested_is_looked_for() {
 }
 
 #[test]
-fn a_file_that_is_missing_is_noticed() {
+fn missing_file_is_detected() {
     let (good, ..) = example();
     let last = good.keys().rfind(|name| name.starts_with("wal-")).unwrap().clone();
     // Earlier releases lacked these metadata files.
     for name in good.keys().filter(|name| {
         ![last.as_str(), "past.json", "watermark", "starts.json", "history"].contains(&name.as_str())
     }) {
-        let mut less = good.clone();
-        less.remove(name);
-        let error = refused(&less);
+        let mut incomplete = good.clone();
+        incomplete.remove(name);
+        let error = open_error(&incomplete);
         match name.as_str() {
             "replica.json" => assert!(matches!(error, StorageError::OrphanLog { .. }), "{error}"),
             _ => assert!(matches!(error, StorageError::Damaged { .. }), "{name}: {error}"),
@@ -175,23 +175,23 @@ fn a_file_that_is_missing_is_noticed() {
     }
     let mut none = good.clone();
     none.retain(|name, _| name == "replica.json");
-    assert!(matches!(refused(&none), StorageError::NoLog { .. }));
+    assert!(matches!(open_error(&none), StorageError::NoLog { .. }));
 }
 
 #[test]
-fn another_mode_is_refused() {
+fn wrong_durability_is_rejected() {
     let (good, ..) = example();
     let open = |files: SimFiles| {
         open_files(std::sync::Arc::new(files), Durability::Memory, ID, HASH, true).err().expect("refused")
     };
     let error = open(directory(&good));
     assert!(matches!(error, StorageError::WrongDurability { found: Durability::Disk, .. }), "{error}");
-    let mut less = good;
-    less.remove("replica.json");
-    assert!(matches!(open(directory(&less)), StorageError::OrphanLog { .. }));
+    let mut incomplete = good;
+    incomplete.remove("replica.json");
+    assert!(matches!(open(directory(&incomplete)), StorageError::OrphanLog { .. }));
 }
 
-/// A segment of records that are whole, whatever they say.
+/// Builds a segment of arbitrary records with valid checksums.
 fn forged(number: u64, end: u64, records: &[(u8, u64, u64, u64)]) -> Vec<u8> {
     let owner = Owner { id: ID, config_hash: HASH };
     let mut bytes = segment::header(owner, number, 7, OpNumber(end));
@@ -230,16 +230,16 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn no_directory_makes_it_panic(
+    fn corrupt_files_never_panic(
         edits in proptest::collection::vec((any::<u16>(), any::<u16>(), 0u8..5, any::<u8>()), 1..6)
     ) {
         let (mut files, ..) = example();
-        for (which, at, what, byte) in edits {
+        for (file, at, edit, byte) in edits {
             let names: Vec<_> = files.keys().cloned().collect();
-            let name = &names[usize::from(which) % names.len()];
+            let name = &names[usize::from(file) % names.len()];
             let bytes = files.get_mut(name).unwrap();
             let at = usize::from(at) % (bytes.len() + 1);
-            match what {
+            match edit {
                 0 => bytes.truncate(at),
                 1 => bytes.insert(at, byte),
                 2 => bytes.iter_mut().skip(at).take(9).for_each(|b| *b = byte),
@@ -257,7 +257,7 @@ proptest! {
     }
 
     #[test]
-    fn no_records_make_it_panic(
+    fn arbitrary_records_never_panic(
         number in prop_oneof![Just(1u64), Just(999_999_999_999)],
         end in small_or_huge(),
         records in proptest::collection::vec((0u8..4, small_or_huge(), small_or_huge(), small_or_huge()), 0..8),

@@ -1,4 +1,4 @@
-//! A dumb second implementation of what the storage should hold, and what may be found after a crash.
+//! A reference model of the storage's contents, and test fixtures.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::test_store::Store;
 
 pub(super) const ID: ReplicaId = ReplicaId(2);
 pub(super) const HASH: u64 = 0x0123_4567_89ab_cdef;
-/// Small, so that segments end often.
+/// Small, so that segments rotate often.
 pub(super) const SEGMENT_BYTES: u64 = 1500;
 
 pub(super) fn open(files: &SimFiles) -> Result<(Opened, Stepper), StorageError> {
@@ -30,19 +30,19 @@ pub(super) fn unpadded(bytes: &[u8]) -> &[u8] {
     &bytes[..end.max(segment::HEADER_BYTES)]
 }
 
-/// A batch of ops `first..=last`; `nonce` makes it unlike others of the same ops.
+/// Returns a batch of ops `first..=last` whose contents depend on `nonce`.
 pub(super) fn batch(first: u64, last: u64, nonce: u64) -> LogEntry {
     let length = (nonce as usize * 37) % 300;
     let payload = nonce.to_le_bytes().into_iter().cycle().take(8 + length).collect();
     LogEntry { view: View(nonce % 7), first: OpNumber(first), last: OpNumber(last), payload }
 }
 
-/// A snapshot at `op`.
+/// Returns an encoded snapshot at `op`.
 pub(super) fn state_at(op: u64, nonce: u64) -> (OpNumber, Bytes) {
     (OpNumber(op), Bytes::from(format!("state {nonce} at {op} ").repeat(20)))
 }
 
-/// A state at `op`, which is written down on its way to the disk.
+/// Returns a snapshot at `op` that `write` encodes.
 pub(super) fn snapshot_of(
     op: u64,
     write: impl Fn(&mut dyn Write) -> io::Result<()> + Send + Sync + 'static,
@@ -52,15 +52,15 @@ pub(super) fn snapshot_of(
     Box::new(snapshot)
 }
 
-/// What one moment's log holds.
+/// The expected contents of the log at one point in time.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Held {
+pub(super) struct LogModel {
     /// The snapshot that came with an installation.
     pub(super) installed: Option<(OpNumber, Bytes)>,
     pub(super) batches: Vec<LogEntry>,
 }
 
-impl Held {
+impl LogModel {
     pub(super) fn base(&self) -> u64 {
         self.installed.as_ref().map_or(0, |(op, _)| op.0)
     }
@@ -69,7 +69,7 @@ impl Held {
         self.batches.last().map_or(self.base(), |batch| batch.last.0)
     }
 
-    /// Last op of a batch, `op` or the next one below.
+    /// Returns the last batch boundary at or before `op`.
     pub(super) fn boundary(&self, op: u64) -> u64 {
         self.batches.iter().rev().map(|b| b.last.0).find(|last| *last <= op).unwrap_or(self.base())
     }
@@ -87,13 +87,12 @@ impl Held {
         self.batches.extend_from_slice(entries);
     }
 
-    /// Whether this is what was found. Own snapshots, taken of ops that no installation ever takes back, may
-    /// stand for the beginning of the log.
+    /// Returns whether the opened storage matches. Any of the local snapshots in `own` may replace a prefix of the log.
     pub(super) fn matches(&self, found: &Opened, own: &[(OpNumber, Bytes)]) -> bool {
         let base = found.snapshot.as_ref().map_or(OpNumber(0), |(op, _)| *op);
         let snapshot_known = found.snapshot == self.installed
             || (base.0 > self.base() && own.iter().any(|own| found.snapshot.as_ref() == Some(own)));
-        let behind: Vec<_> = self.batches.iter().filter(|batch| batch.last > base).collect();
-        snapshot_known && base.0 <= self.end() && behind == found.log.iter().collect::<Vec<_>>()
+        let suffix: Vec<_> = self.batches.iter().filter(|batch| batch.last > base).collect();
+        snapshot_known && base.0 <= self.end() && suffix == found.log.iter().collect::<Vec<_>>()
     }
 }

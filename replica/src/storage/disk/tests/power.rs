@@ -1,4 +1,5 @@
-//! Durability `process` under power loss, with renames and unlinks that reach the disk before file data; and the watermark.
+//! Tests of the watermark, and of durability `process` under power loss, where renames and unlinks can reach
+//! the disk before file data.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,7 +15,7 @@ use crate::core::LogState;
 use crate::storage::disk::watermark::{self, Position};
 use crate::storage::disk::{Options, Owner, Stepper, segment};
 use crate::storage::files::{Fault, FileWriter, Files, SimFiles};
-use crate::storage::{Durability, Empty, Opened, StorageError, checked, process};
+use crate::storage::{Durability, IfEmpty, Opened, StorageError, checked, process};
 
 fn open_process(files: Arc<dyn Files>, loss_window: Duration) -> Result<(Opened, Stepper), StorageError> {
     let options = Options {
@@ -25,7 +26,7 @@ fn open_process(files: Arc<dyn Files>, loss_window: Duration) -> Result<(Opened,
     };
     let owner = Owner { id: ID, config_hash: HASH };
     let (mut opened, stepper) =
-        process::open_files(files, "no-pinned-log".into(), owner, Empty::New, options)?;
+        process::open_files(files, "no-pinned-log".into(), owner, IfEmpty::New, options)?;
     opened.storage.save_state(View(0), View(0))?;
     Ok((opened, stepper.unwrap()))
 }
@@ -106,7 +107,7 @@ fn survives(seed: u64, wrap: fn(SimFiles) -> Arc<dyn Files>) -> bool {
                 acknowledged = opened.storage.poll()?.durable.0;
                 match rng.u8(..20) {
                     0 => {
-                        stepper.rest();
+                        stepper.sync_background();
                         synced = opened.storage.poll()?.durable.0;
                     }
                     1 => {
@@ -124,7 +125,7 @@ fn survives(seed: u64, wrap: fn(SimFiles) -> Arc<dyn Files>) -> bool {
                         let (op, bytes) = state_at(end.saturating_sub(rng.u64(..4)).max(1), 0);
                         opened.storage.snapshot(op, bytes)?;
                     }
-                    4..8 => drop(stepper.keep_house()),
+                    4..8 => drop(stepper.run_housekeeping()),
                     _ => {
                         end += 1;
                         opened.storage.append(&batch(end, end, end))?;
@@ -159,10 +160,10 @@ fn obsolete_files_stay_until_the_snapshot_record_is_synced() {
     let (mut opened, stepper) = open(&files, Durability::Process);
     let (op, bytes) = state_at(30, 0);
     opened.storage.snapshot(op, bytes).unwrap();
-    while stepper.keep_house() || stepper.write() {}
+    while stepper.run_housekeeping() || stepper.write() {}
     assert!(files.read(&segment::name(1)).is_ok());
-    stepper.rest();
-    stepper.keep_house();
+    stepper.sync_background();
+    stepper.run_housekeeping();
     assert!(files.read(&segment::name(1)).is_err());
 
     // The snapshot is of use even if every segment is then destroyed.
@@ -203,12 +204,12 @@ fn commits_wait_while_a_sync_is_overdue() {
     stepper.write();
     std::thread::sleep(2 * window);
     assert_eq!(opened.storage.poll().unwrap().durable, OpNumber(0));
-    stepper.rest();
+    stepper.sync_background();
     assert_eq!(opened.storage.poll().unwrap().durable, OpNumber(1));
 }
 
 #[test]
-fn any_truncation_of_a_busy_log_is_detected_even_if_the_repair_is_interrupted() {
+fn truncation_is_detected_despite_interrupted_repair() {
     for mode in [Durability::Disk, Durability::Process] {
         let (good, last) = (killed_after(11, mode), segment::name(2));
         assert_eq!(open(&good.fork(), mode).0.past.log_state(), LogState::Intact);

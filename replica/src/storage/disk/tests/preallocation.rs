@@ -75,7 +75,7 @@ fn padding_does_not_hide_lost_records() {
     let mut wal = Wal::open(files.clone()).unwrap();
     let lagging = files.read(watermark::FILE).unwrap();
     assert!(wal.commit(&[100]) && wal.commit(&[100]));
-    wal.stepper.rest();
+    wal.stepper.sync_background();
     files.lose_power(&mut Rng::with_seed(0));
     let state_with = |record: usize, length: usize, byte: u8| {
         let (files, name) = (files.fork(), segment::name(1));

@@ -1,0 +1,104 @@
+//! The hosts of a benchmark's endpoints: virtual hosts if available, and otherwise loopback.
+
+use std::net::SocketAddr;
+
+use electrode::Endpoint;
+use electrode::config::{Backend, EndpointConfig, UdpSend};
+use electrode::fabric::{Fabric, FabricConfig, FabricError};
+use electrode::types::ReplicaId;
+use electrode_replica::Group;
+
+const PORT: u16 = 7000;
+
+/// Hosts for one group.
+pub struct Testbed {
+    hosts: usize,
+    fabric: Option<Fabric>,
+    ebpf: bool,
+}
+
+impl Testbed {
+    /// Creates the hosts. Use exactly one per member, because the bridge floods multicast to all of them.
+    pub fn new(hosts: usize) -> Self {
+        let mut testbed = Self { hosts, fabric: None, ebpf: false };
+        match quiet_fabric(hosts) {
+            Ok(fabric) => testbed.fabric = Some(fabric),
+            Err(e) => {
+                skipped(&format!("eBPF and multicast, no virtual hosts ({e}); sockets run on loopback"));
+                return testbed;
+            }
+        }
+        let mut config = EndpointConfig::new(testbed.members(), ReplicaId(0));
+        config.backend = Backend::Ebpf;
+        match testbed.open(config) {
+            Ok(_) => testbed.ebpf = true,
+            Err(e) => skipped(&format!("eBPF, {e}")),
+        }
+        testbed
+    }
+
+    /// Returns the available backends, with the paper's baseline first and eBPF last.
+    pub fn backends(&self) -> Vec<Backend> {
+        let mut backends = vec![Backend::Udp(UdpSend::Sendto), Backend::Udp(UdpSend::Mmsg)];
+        if self.fabric.is_some() {
+            backends.push(Backend::Udp(UdpSend::Multicast));
+        }
+        if self.ebpf {
+            backends.push(Backend::Ebpf);
+        }
+        backends
+    }
+
+    /// Returns the available backends except multicast, for benchmarks with one peer.
+    pub fn unicast_backends(&self) -> Vec<Backend> {
+        let mut backends = self.backends();
+        backends.retain(|backend| *backend != Backend::Udp(UdpSend::Multicast));
+        backends
+    }
+
+    /// Returns whether eBPF is available.
+    pub fn has_ebpf(&self) -> bool {
+        self.ebpf
+    }
+
+    /// Returns the virtual hosts, or `None` on loopback.
+    pub fn fabric(&self) -> Option<&Fabric> {
+        self.fabric.as_ref()
+    }
+
+    /// Returns one address per host.
+    pub fn members(&self) -> Vec<SocketAddr> {
+        match &self.fabric {
+            Some(fabric) => fabric.hosts().iter().map(|host| (host.addr(), PORT).into()).collect(),
+            None => Group::loopback(self.hosts as u8).expect("ports on loopback").replicas.clone(),
+        }
+    }
+
+    /// Opens an endpoint on its member's host.
+    pub fn open(&self, config: EndpointConfig) -> Result<Endpoint, Box<dyn std::error::Error>> {
+        Ok(self.on_host(config.me.index(), || Endpoint::open(config))?)
+    }
+
+    /// Runs `work` in the network namespace of a host.
+    pub fn on_host<T: Send>(&self, host: usize, work: impl FnOnce() -> T + Send) -> T {
+        match &self.fabric {
+            Some(fabric) => fabric.host(host).netns().run(work).expect("this process has made the namespace"),
+            None => work(),
+        }
+    }
+}
+
+/// Creates a fabric with static neighbour entries, so that ARP cannot disturb a measurement.
+fn quiet_fabric(hosts: usize) -> Result<Fabric, FabricError> {
+    let fabric = Fabric::new(FabricConfig { hosts, ..FabricConfig::default() })?.with_multicast_routes()?;
+    (0..hosts).try_for_each(|host| fabric.pin_neighbours(host))?;
+    Ok(fabric)
+}
+
+/// Reports a skipped benchmark and the reason.
+///
+/// # Panics
+/// Under `ELECTRODE_REQUIRE_EBPF=1`.
+pub fn skipped(reason: &str) {
+    electrode_testkit::skip("benchmarks", reason);
+}

@@ -1,0 +1,26 @@
+//! Detection of clsact filters that a previous incarnation left attached.
+
+use super::LEASE_EXPIRY_NS;
+use crate::error::{Error, Result};
+use crate::net::{Interface, RawTc};
+
+/// Returns the monotonic time at which orphaned filters stop acknowledging, or 0 if there are none (D4).
+///
+/// A clsact filter survives if its guard is killed along with the process, and acknowledges until its gate
+/// lease expires. Call this before attaching any filter.
+pub(crate) fn orphaned_filters_expiry_ns() -> u64 {
+    // If the query fails, assume the worst.
+    if has_filters().unwrap_or(true) { crate::clock::monotonic_ns() + LEASE_EXPIRY_NS } else { 0 }
+}
+
+/// Returns whether any interface in this network namespace has Electrode filters.
+fn has_filters() -> Result<bool> {
+    let error = |errno| Error::io("netlink socket")(std::io::Error::from_raw_os_error(errno));
+    let mut tc = RawTc::open().map_err(error)?;
+    for interface in Interface::all()? {
+        if tc.has_electrode_filter(interface.index).map_err(error)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,100 @@
+//! The BPF maps of the kernel read cache: its entries and its client allowlist (L14).
+
+use std::mem::offset_of;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering, fence};
+
+use electrode_bpf::types::elec_answer;
+use libbpf_rs::MapHandle;
+
+use super::memory::{Control, Mapping};
+use crate::backend::{CacheTable, shared};
+use crate::error::Result;
+use crate::read_cache::{CacheEntry, ClientHash};
+
+pub(super) struct CacheMaps {
+    entries: Mapping,
+    clients: Mapping,
+    control: Arc<Control>,
+    seed: u64,
+    /// The programs' clock, for allowlist timestamps.
+    now_ns: fn(&Control) -> u64,
+}
+
+impl CacheMaps {
+    pub(super) fn new(
+        [entries, clients]: [MapHandle; 2],
+        control: Arc<Control>,
+        seed: u64,
+        now_ns: fn(&Control) -> u64,
+    ) -> Result<Self> {
+        Ok(Self { entries: Mapping::new(entries)?, clients: Mapping::new(clients)?, control, seed, now_ns })
+    }
+
+    fn word(&self, slot: u32, offset: usize) -> &AtomicU64 {
+        assert!(offset + 8 <= size_of::<elec_answer>());
+        // SAFETY: inside the element, aligned because callers pass field offsets, and only ever accessed as an atomic.
+        unsafe { AtomicU64::from_ptr(self.entries.element(slot).add(offset).cast()) }
+    }
+
+    fn half_word(&self, slot: u32, offset: usize) -> &AtomicU32 {
+        assert!(offset + 4 <= size_of::<elec_answer>());
+        // SAFETY: as above.
+        unsafe { AtomicU32::from_ptr(self.entries.element(slot).add(offset).cast()) }
+    }
+
+    fn rewrite(&self, slot: u32, write: impl FnOnce()) {
+        let version = self.word(slot, offset_of!(elec_answer, version));
+        shared::seqlock_write(version, || fence(Ordering::SeqCst), write);
+    }
+
+    fn bytes(&self, slot: u32) -> &AtomicU32 {
+        self.half_word(slot, offset_of!(elec_answer, bytes))
+    }
+}
+
+impl CacheTable for CacheMaps {
+    fn slots(&self) -> u32 {
+        self.entries.len()
+    }
+
+    fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    fn write(&mut self, slot: u32, entry: &CacheEntry) {
+        self.rewrite(slot, || {
+            self.word(slot, offset_of!(elec_answer, hash)).store(entry.hash, Ordering::Relaxed);
+            self.bytes(slot).store(entry.bytes, Ordering::Relaxed);
+            for (word, index) in entry.words.iter().zip(0..) {
+                let offset = offset_of!(elec_answer, words) + 8 * index;
+                self.word(slot, offset).store(*word, Ordering::Relaxed);
+            }
+        });
+    }
+
+    fn clear(&mut self, slot: u32) {
+        self.rewrite(slot, || self.bytes(slot).store(0, Ordering::Relaxed));
+    }
+
+    fn take_used(&mut self, slot: u32) -> bool {
+        let used = self.half_word(slot, offset_of!(elec_answer, used));
+        used.load(Ordering::Relaxed) != 0 && used.swap(0, Ordering::Relaxed) != 0
+    }
+
+    fn allow_until(&mut self, ns: u64) {
+        self.control.answer_until_ns().store(ns, Ordering::SeqCst);
+    }
+
+    fn take_hit(&mut self) -> bool {
+        let hit = self.control.answered();
+        hit.load(Ordering::Relaxed) != 0 && hit.swap(0, Ordering::Relaxed) != 0
+    }
+
+    fn admit(&mut self, client: ClientHash) {
+        let element = self.clients.element(client.index(self.clients.len()) as u32);
+        // SAFETY: an element is one aligned word, only ever accessed as an atomic.
+        let word = unsafe { AtomicU64::from_ptr(element.cast()) };
+        word.store(client.word((self.now_ns)(&self.control)), Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,100 @@
+//! Checks that a program never reads a torn read cache entry (L14).
+
+use std::sync::{Arc, Mutex};
+
+use loom::sync::atomic::{AtomicU64, Ordering, fence};
+
+use super::{Explored, Plant, Results, assert_caught, assert_sound, explore};
+use crate::backend::shared::{self, Word};
+
+/// A seqlock version whose ordering the planted bug can weaken.
+struct Version(AtomicU64, Plant);
+
+impl Word for Version {
+    fn load(&self, order: Ordering) -> u64 {
+        self.0.load(order)
+    }
+
+    fn store(&self, value: u64, order: Ordering) {
+        let order = if self.1 == Plant::PublishRelaxed { Ordering::Relaxed } else { order };
+        // After a plain store, loom could let the next read-modify-write see a stale value.
+        self.0.swap(value, order);
+    }
+
+    fn cas(&self, _: u64, _: u64) -> Result<u64, u64> {
+        unreachable!("a seqlock has one writer")
+    }
+
+    fn and(&self, _: u64) {
+        unreachable!("a seqlock has one writer")
+    }
+}
+
+struct Entry {
+    version: Version,
+    words: [AtomicU64; 2],
+}
+
+impl Entry {
+    fn write(&self, value: u64) {
+        shared::seqlock_write(
+            &self.version,
+            || fence(Ordering::SeqCst),
+            || {
+                self.words.iter().for_each(|word| word.store(value, Ordering::Relaxed));
+            },
+        );
+    }
+
+    /// Mirrors `elec_find_answer`, with the full barriers that `elec_load` has on weakly ordered CPUs.
+    fn read(&self) -> Option<[u64; 2]> {
+        let load = || {
+            fence(Ordering::SeqCst);
+            let version = self.version.0.fetch_add(0, Ordering::AcqRel);
+            fence(Ordering::SeqCst);
+            version
+        };
+        let version = load();
+        if version % 2 != 0 {
+            return None;
+        }
+        let words = [0, 1].map(|word: usize| self.words[word].load(Ordering::Relaxed));
+        (load() == version).then_some(words)
+    }
+}
+
+/// Explores one read that races with two writes.
+fn read_during_writes(bug: Plant) -> Result<Explored, String> {
+    let seen: Results<Option<[u64; 2]>> = Arc::default();
+    let results = Arc::clone(&seen);
+    let explored = explore(Some(3), move || {
+        let words = [AtomicU64::new(0), AtomicU64::new(0)];
+        let entry = loom::sync::Arc::new(Entry { version: Version(AtomicU64::new(0), bug), words });
+        let program = loom::sync::Arc::clone(&entry);
+        let program = loom::thread::spawn(move || program.read());
+        entry.write(1);
+        entry.write(2);
+        let value = program.join().unwrap();
+        if let Some([first, second]) = value {
+            assert_eq!(first, second, "L14: torn entry");
+        }
+        Mutex::lock(&results).unwrap().push(value);
+    });
+    if explored.is_ok() {
+        let seen = seen.lock().unwrap();
+        for value in [None, Some([0, 0]), Some([1, 1]), Some([2, 2])] {
+            assert!(seen.contains(&value), "{value:?} was never read");
+        }
+    }
+    explored
+}
+
+#[test]
+fn l14_entry_is_never_torn() {
+    assert_sound("an entry is read while it is written", read_during_writes(Plant::Nothing));
+}
+
+#[test]
+fn l14_relaxed_version_store_is_detected() {
+    assert_caught(read_during_writes(Plant::PublishRelaxed), "L14");
+}

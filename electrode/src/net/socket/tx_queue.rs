@@ -1,0 +1,86 @@
+//! One thread's TX queue, with its counters and send errors.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::RawFd;
+
+use super::outbox::Outbox;
+use super::{Calls, SocketStats};
+
+pub(super) struct TxQueue {
+    pub outbox: Outbox,
+    /// The destinations that the host refused to send to, each with its `errno`.
+    pub refused: Vec<(SocketAddr, i32)>,
+    pub stats: SocketStats,
+}
+
+impl TxQueue {
+    pub fn new() -> Self {
+        Self { outbox: Outbox::new(), refused: Vec::new(), stats: SocketStats::default() }
+    }
+
+    /// Sends all queued datagrams, as described at [`BatchSocket::flush`](super::BatchSocket::flush).
+    pub fn send(&mut self, fd: RawFd, calls: Calls) -> io::Result<()> {
+        let calls = if crate::sys::PORTABLE { Calls::Single } else { calls };
+        let mut at = 0;
+        let mut waited = false;
+        while at < self.outbox.len() {
+            let result = match calls {
+                Calls::Batched => self.outbox.send_batch(fd, at),
+                Calls::Single => self.outbox.send_one(fd, at),
+            };
+            self.stats.syscalls += 1;
+            match result {
+                Ok(sent) => {
+                    at += sent;
+                    self.stats.sent += sent as u64;
+                }
+                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
+                // A full send buffer drains in microseconds: wait once, then count the rest as lost.
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock && !waited => {
+                    waited = true;
+                    self.stats.syscalls += 1;
+                    poll_writable(fd);
+                }
+                Err(e) if matches!(e.raw_os_error(), Some(libc::EBADF | libc::ENOTSOCK)) => return Err(e),
+                Err(e) if calls == Calls::Batched && self.outbox.retry_without_gso(at, &e) => {
+                    self.stats.parted += 1
+                }
+                // A GSO batch has one destination, so it fails as a whole.
+                Err(e) => {
+                    self.refused.extend(refusal(&e).map(|error| (self.outbox.address(at), error)));
+                    let lost = if calls == Calls::Batched { self.outbox.batch_len(at) } else { 1 };
+                    at += lost;
+                    self.stats.send_failed += lost as u64;
+                }
+            }
+        }
+        self.outbox.clear();
+        Ok(())
+    }
+
+    /// Moves the counters and errors of `other` into this queue.
+    pub fn absorb(&mut self, other: &mut Self) {
+        let SocketStats { syscalls, sent, send_failed, parted, sent_beside, .. } =
+            std::mem::take(&mut other.stats);
+        self.stats.syscalls += syscalls;
+        self.stats.sent += sent;
+        self.stats.send_failed += send_failed;
+        self.stats.parted += parted;
+        self.stats.sent_beside += sent_beside;
+        self.refused.append(&mut other.refused);
+    }
+}
+
+/// Returns the `errno` if the host refuses the destination, or `None` if the error is transient or specific to the datagram.
+fn refusal(error: &io::Error) -> Option<i32> {
+    // macOS reports EHOSTDOWN while a neighbour does not respond.
+    let transient = [libc::EAGAIN, libc::ENOBUFS, libc::ENOMEM, libc::EMSGSIZE, libc::EHOSTDOWN];
+    error.raw_os_error().filter(|error| !transient.contains(error))
+}
+
+fn poll_writable(fd: RawFd) {
+    let mut poll = libc::pollfd { fd, events: libc::POLLOUT, revents: 0 };
+    // SAFETY: one initialised pollfd.
+    unsafe { libc::poll(&raw mut poll, 1, 1) };
+}

@@ -1,0 +1,83 @@
+//! Drops capabilities while threads start and exit. A new thread inherits the capabilities of its parent,
+//! which may not have been signalled yet.
+
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::mpsc::{Sender, channel};
+use std::time::Duration;
+
+use crate::common::privileged;
+use electrode::privileges;
+
+const NONE: &str = "0000000000000000";
+/// The length of the chain in which each thread spawns the next and exits.
+const HOPS: u32 = 5000;
+/// Idle threads slow down each scan, so that the chain's current thread exits during it.
+const BYSTANDERS: usize = 100;
+/// Each process has one chance to hit the race.
+const PROCESSES: u32 = 8;
+
+fn permitted() -> String {
+    let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("CapPrm:")).expect("the field");
+    line.trim().to_owned()
+}
+
+static STARTED: AtomicU32 = AtomicU32::new(0);
+/// `drop_all` has returned.
+static DROPPED: AtomicBool = AtomicBool::new(false);
+
+/// Spawns the next thread. The last one waits for `drop_all` and reports its capabilities.
+fn relay(hops: u32, sender: Sender<String>) {
+    STARTED.fetch_add(1, Ordering::Relaxed);
+    if hops == 0 {
+        while !DROPPED.load(Ordering::Acquire) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        sender.send(permitted()).unwrap();
+        return;
+    }
+    std::thread::spawn(move || relay(hops - 1, sender));
+}
+
+#[test]
+#[ignore = "child process of another test"]
+fn child_with_thread_churn() {
+    if std::env::var_os("ELECTRODE_TEST_CHURN").is_none() {
+        return;
+    }
+    for _ in 0..BYSTANDERS {
+        std::thread::spawn(std::thread::park);
+    }
+    let (sender, receiver) = channel();
+    std::thread::spawn(move || relay(HOPS, sender));
+    // The race needs the chain to be running.
+    while STARTED.load(Ordering::Relaxed) < HOPS / 10 {
+        std::thread::yield_now();
+    }
+    privileges::drop_all().unwrap();
+    DROPPED.store(true, Ordering::Release);
+    // A missed thread would have passed its capabilities down the chain.
+    assert_eq!(receiver.recv().unwrap(), NONE);
+}
+
+#[test]
+fn threads_that_start_meanwhile_are_not_missed() {
+    if !privileged("threads_that_start_meanwhile_are_not_missed") {
+        return;
+    }
+    for process in 0..PROCESSES {
+        let output = Command::new(std::env::current_exe().unwrap())
+            .args(electrode_testkit::only("thread_churn::child_with_thread_churn"))
+            .env("ELECTRODE_TEST_CHURN", "1")
+            .output()
+            .unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(
+            output.status.success(),
+            "process {process}: {text}{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        assert!(text.contains("1 passed"), "{text}");
+    }
+}

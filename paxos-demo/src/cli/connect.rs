@@ -1,0 +1,105 @@
+//! Enters a group's network namespace and discovers its members' current addresses.
+
+use std::net::UdpSocket;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use electrode::fabric::FabricError;
+
+use crate::cli::network::{View, view};
+use crate::store::session;
+use electrode_replica::client::membership::Member;
+use electrode_replica::node::config::ClusterConfig;
+use electrode_replica::node::status_client::{RESPONSE_TIMEOUT, StatusClient};
+use electrode_replica::{Group, Membership};
+
+/// Short, because replicas of version 0.1.0 never report member addresses.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The reason why a group is unreachable from this namespace. Nothing was sent.
+#[derive(Debug, thiserror::Error)]
+pub enum ReachError {
+    /// The given namespace cannot be entered.
+    #[error(transparent)]
+    Netns(#[from] FabricError),
+    /// The addresses are valid only in another namespace.
+    #[error(
+        "the addresses in {} exist only in the network of the `paxos-demo cluster` that runs this group. \
+         Nothing was sent; connect with --netns {}", config.display(), netns.display()
+    )]
+    Elsewhere {
+        /// The cluster.toml.
+        config: PathBuf,
+        /// The clients' namespace.
+        netns: PathBuf,
+    },
+    /// The addresses belonged to namespaces that no longer exist.
+    #[error(
+        "the addresses in {} existed only in the network of a `paxos-demo cluster` that has exited. Nothing \
+         was sent; restart it with the same options and --data-dir {}", config.display(), dir.display()
+    )]
+    Gone {
+        /// The cluster.toml.
+        config: PathBuf,
+        /// The directory of that file.
+        dir: PathBuf,
+    },
+}
+
+/// Enters `netns`, if given. Otherwise fails if the group runs in its own namespaces, because its addresses
+/// may belong to unrelated hosts here.
+pub(crate) fn enter_netns(
+    netns: Option<&Path>,
+    file: &Path,
+    config: &ClusterConfig,
+) -> Result<(), ReachError> {
+    if let Some(netns) = netns {
+        return Ok(electrode::fabric::netns::enter_path(netns)?);
+    }
+    match view(file, config) {
+        View::Open => Ok(()),
+        View::Elsewhere(netns) => Err(ReachError::Elsewhere { config: file.to_owned(), netns }),
+        View::Gone => {
+            let dir = file.canonicalize().ok().and_then(|file| Some(file.parent()?.to_owned()));
+            Err(ReachError::Gone { config: file.to_owned(), dir: dir.unwrap_or_default() })
+        }
+    }
+}
+
+/// Returns `config` with the addresses that the members report. Ignores errors, since the caller's next request will report them.
+pub(super) fn with_current_addresses(config: &ClusterConfig) -> ClusterConfig {
+    with_members(config).0
+}
+
+/// Like [`with_current_addresses`], but also returns the member list.
+pub(super) fn with_members(config: &ClusterConfig) -> (ClusterConfig, Vec<Member>) {
+    let members = Membership::connect(config).and_then(|mut group| group.list_within(DISCOVERY_TIMEOUT));
+    let (mut config, members) = (config.clone(), members.unwrap_or_default());
+    for (id, member) in members.iter().enumerate() {
+        config.set_address(id, member.address);
+    }
+    (config, members)
+}
+
+/// Gives the members that run on this host behind NAT their listen addresses from `file`, for commands that look for their processes.
+pub(super) fn with_listen_addresses(mut config: ClusterConfig, file: &Group) -> ClusterConfig {
+    let (mut candidates, mut local) = (config.clone(), Vec::new());
+    for id in (0..file.replicas.len() as u8).filter(|id| file.listen_address(*id).is_some()) {
+        if let Ok(address) = file.bind_address(id)
+            && UdpSocket::bind((address.ip(), 0)).is_ok()
+        {
+            candidates.set_address(id.into(), address);
+            local.push(usize::from(id));
+        }
+    }
+    // Members on different hosts can have the same listen address, so only the one that responds there counts.
+    if !local.is_empty()
+        && let Ok(group) = session::Group::with_key_of(&candidates)
+        && let Ok(statuses) = StatusClient::open(group).and_then(|client| client.statuses(RESPONSE_TIMEOUT))
+    {
+        for id in local.into_iter().filter(|id| statuses[*id].is_some()) {
+            config.set_address(id, candidates.replicas[id]);
+        }
+    }
+    config
+}

@@ -1,0 +1,111 @@
+//! Names from earlier releases. They keep compiling, but the documentation hides them.
+//!
+//! Each submodule holds the aliases that one module of the crate re-exports. `scripts/api` checks them against the releases.
+
+use electrode_replica::node::local::LocalTransport;
+use electrode_store::command::Command;
+
+use crate::redis::command::Refusal;
+use crate::redis::local::Client;
+use crate::redis::pipeline::Pipeline;
+use crate::redis::remote::Remote;
+
+pub(crate) mod cli {
+    pub use crate::cli::WaitCondition as Moment;
+}
+
+#[cfg(not(electrode_server))]
+pub(crate) mod groups_run {
+    pub use crate::lab::groups::run::misdelivered_packets as heard_of_others;
+}
+
+#[cfg(not(electrode_server))]
+pub(crate) mod lab_soak {
+    pub use crate::lab::soak::{Sample as Held, accounting as ledger, leaks as judge};
+}
+
+#[cfg(not(electrode_server))]
+pub(crate) mod soak_leaks {
+    pub use crate::lab::soak::leaks::find_leaks as judge;
+}
+
+#[cfg(not(electrode_server))]
+pub(crate) mod soak_leftovers {
+    pub use crate::lab::soak::leftovers::Resources as Traces;
+}
+
+#[cfg(not(electrode_server))]
+pub(crate) mod soak_sample {
+    pub use crate::lab::soak::sample::Usage as Holding;
+}
+
+pub(crate) mod redis {
+    pub use crate::redis::listeners as doors;
+}
+
+pub(crate) mod redis_connection {
+    pub use crate::redis::connection::close_gracefully as part;
+}
+
+pub(crate) mod redis_listeners {
+    pub use crate::redis::listeners::{Listeners as Doors, UnixSocket as UnixDoor};
+}
+
+pub(crate) mod redis_remote {
+    pub use crate::redis::remote::ReplyBudget as Room;
+}
+
+#[cfg(not(electrode_server))]
+pub(crate) mod simulate_story {
+    pub use crate::simulate::story::{
+        Failure as Spoiled, ParseError as StoryError, Scenario as Story, ScenarioResult as Told,
+    };
+}
+
+#[cfg(not(electrode_server))]
+#[doc(hidden)]
+#[rustfmt::skip]
+impl crate::lab::bench::progress::Progress {
+    pub fn moved(&mut self, fraction: f64, requests_per_second: f64) { self.update(fraction, requests_per_second) }
+}
+
+#[cfg(not(electrode_server))]
+#[doc(hidden)]
+#[rustfmt::skip]
+impl crate::lab::bench::under_load::Watch<'_> {
+    pub fn passed(&self) -> std::time::Duration { self.elapsed() }
+}
+
+#[cfg(not(electrode_server))]
+#[doc(hidden)]
+#[rustfmt::skip]
+impl crate::lab::cluster::process::ReplicaProcess {
+    pub fn dismiss(&self) { self.request_graceful_stop() }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl Client {
+    pub fn is_let_in(&self) -> bool { self.is_authenticated() }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl Pipeline {
+    pub async fn ask(&mut self, command: &Command<'_>) -> Result<Vec<u8>, Refusal> { self.request(command).await }
+    pub fn holds_room(&self) -> bool { self.holds_budget() }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl Remote {
+    pub fn beside(self, member: usize, transport: &LocalTransport) -> Self { self.with_local_transport(member, transport) }
+    pub fn holds_room(&self) -> bool { self.holds_budget() }
+}
+
+#[cfg(not(electrode_server))]
+#[doc(hidden)]
+#[rustfmt::skip]
+impl crate::simulate::story::Scenario {
+    pub fn tell(&self, seed: u64, bugs: electrode_replica::core::plant::Plants) -> electrode_replica::simulate::scenario::ScenarioResult { self.run(seed, bugs) }
+}

@@ -1,0 +1,207 @@
+//! Adding and moving members through the log, as in `docs/operating.md`. Each host keeps its own outdated cluster.toml.
+#![cfg(feature = "ebpf")]
+
+use std::net::{SocketAddr, UdpSocket};
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+
+use crate::common::{
+    KillOnDrop, StopOnDrop, privileged, program, signal, stderr, stdout, wait_for, write_until,
+};
+use electrode::fabric::{Fabric, FabricConfig};
+use paxos_demo::client::Client;
+use paxos_demo::config::{ClusterConfig, Durability};
+use paxos_demo::session::Group;
+
+/// The last host runs the clients.
+const HOSTS: usize = 7;
+
+struct Site {
+    /// The host and process of each member.
+    running: [Option<(usize, KillOnDrop)>; 5],
+    fabric: Fabric,
+    dir: tempfile::TempDir,
+    initial_config: ClusterConfig,
+    backend: &'static str,
+}
+
+impl Site {
+    fn new(backend: &'static str, durability: Durability) -> Self {
+        let fabric = Fabric::new(FabricConfig { hosts: HOSTS, ..FabricConfig::default() }).unwrap();
+        let addresses = (0..3).map(|host| (fabric.host(host).addr(), 7100).into()).collect();
+        let initial_config = ClusterConfig { durability, ..ClusterConfig::new(1, addresses) };
+        let mut site = Self {
+            running: Default::default(),
+            fabric,
+            dir: tempfile::tempdir().unwrap(),
+            initial_config,
+            backend,
+        };
+        site.initial_config.save(&site.file("cluster.toml")).unwrap();
+        (0..3).for_each(|id| site.start(id, id, "--bootstrap"));
+        site.await_all();
+        site
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn address(&self, host: usize) -> SocketAddr {
+        (self.fabric.host(host).addr(), 7100).into()
+    }
+
+    fn command(&self, host: usize, line: &str) -> std::process::Command {
+        let mut command = self.fabric.host(host).netns().command(program());
+        command.args(line.split_whitespace()).current_dir(&self.dir);
+        command
+    }
+
+    /// Starts a member. A host copies the operator's cluster.toml only the first time.
+    fn start(&mut self, id: usize, host: usize, flags: &str) {
+        let file = format!("host-{host}.toml");
+        if !self.file(&file).exists() {
+            std::fs::copy(self.file("cluster.toml"), self.file(&file)).unwrap();
+        }
+        let line = format!(
+            "replica --id {id} --config {file} --data-dir data-{id} --backend {} {flags}",
+            self.backend
+        );
+        let log = std::fs::File::create(self.file(&format!("{id}.log"))).unwrap();
+        let process = self.command(host, &line).stdout(log.try_clone().unwrap()).stderr(log).spawn();
+        self.running[id] = Some((host, KillOnDrop(process.unwrap())));
+    }
+
+    fn stop(&mut self, id: usize) {
+        let (_, mut process) = self.running[id].take().unwrap();
+        signal(process.0.id(), libc::SIGTERM);
+        assert!(process.0.wait().unwrap().success());
+    }
+
+    /// Runs `paxos-demo member` on the host of a running member.
+    fn member(&self, request: &str) -> Result<String, String> {
+        let (host, _) = self.running.iter().flatten().next().unwrap();
+        let output = self.command(*host, &format!("member --timeout-s 60 {request}")).output().unwrap();
+        if output.status.success() { Ok(stdout(&output)) } else { Err(stderr(&output)) }
+    }
+
+    fn await_all(&self) {
+        let is_healthy = |(line, running): (&str, &Option<_>)| {
+            running.is_none() || line.ends_with("follower") || line.ends_with("leader")
+        };
+        wait_for("the running members to serve", || {
+            self.member("list").ok()?.lines().zip(&self.running).all(is_healthy).then_some(())
+        });
+    }
+
+    fn client(&self, config: &ClusterConfig) -> Client {
+        let socket = self.fabric.host(HOSTS - 1).netns().run(|| UdpSocket::bind("0.0.0.0:0"));
+        Client::over(socket.unwrap().unwrap(), Group::new(config))
+    }
+
+    /// Runs `work` while a client with the initial addresses writes. Returns the number of writes.
+    fn under_writes(&mut self, work: impl FnOnce(&mut Self)) -> u32 {
+        let (stop, client) = (&AtomicBool::new(false), self.client(&self.initial_config));
+        std::thread::scope(|scope| {
+            let stop_writing = StopOnDrop(stop);
+            let writer = scope.spawn(move || write_until(stop, client));
+            work(self);
+            drop(stop_writing);
+            writer.join().expect("no request failed")
+        })
+    }
+
+    fn assert_written(&self, written: u32) {
+        let mut client = self.client(&ClusterConfig::load(&self.file("cluster.toml")).unwrap());
+        client.put(b"last", b"written").unwrap();
+        for key in 0..written {
+            assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&b"written"[..]), "{key}");
+        }
+    }
+}
+
+#[test]
+fn whole_cluster_moves_under_load() {
+    if !privileged("whole_cluster_moves_under_load") {
+        return;
+    }
+    let mut site = Site::new("ebpf", Durability::Memory);
+    for (request, expected) in [
+        (format!("move 1 {}", site.address(2)), "the address of replica 2"),
+        (format!("move 3 {}", site.address(3)), "there is no replica 3"),
+        (format!("add 4 {}", site.address(3)), "the next free ID is 3"),
+        (format!("add 1 {}", site.address(3)), "member move"),
+        ("add 3 [fd76::9]:7100".into(), "same family and scope"),
+    ] {
+        let refused = site.member(&request).unwrap_err();
+        assert!(refused.contains(expected), "{request}: {refused}");
+    }
+    site.member(&format!("move 1 {} --dry-run", site.address(4))).unwrap();
+    assert!(site.member("save").unwrap().contains("is up to date"), "nothing has changed");
+
+    let written = site.under_writes(|site| {
+        for id in [2, 1, 0] {
+            site.stop(id);
+            let mut waiter = KillOnDrop(site.command(5, "client status --wait safe").spawn().unwrap());
+            site.member(&format!("move {id} {}", site.address(3 + id))).unwrap();
+            site.start(id, 3 + id, "");
+            assert!(waiter.0.wait().unwrap().success(), "it learns of the move while it waits");
+            site.await_all();
+            let waited = site.command(5, "client --config host-5.toml status --wait safe").output().unwrap();
+            assert!(waited.status.success(), "with an outdated file: {}", stderr(&waited));
+        }
+    });
+    // Replica 2 restarts without a log and with outdated peer addresses, so it must use those in its data directory.
+    site.running[2] = None;
+    site.start(2, 5, "");
+    site.await_all();
+    site.running[1] = None;
+    site.assert_written(written);
+}
+
+#[test]
+fn returning_member_finds_unknown_leader() {
+    if !privileged("returning_member_finds_unknown_leader") {
+        return;
+    }
+    let mut site = Site::new("udp", Durability::Disk);
+    site.stop(2);
+    let written = site.under_writes(|site| {
+        for (old, new) in [(0, 3), (1, 4)] {
+            site.member(&format!("add {new} {} --learner", site.address(new))).unwrap();
+            site.start(new, new, "--bootstrap");
+            wait_for("the promotion", || site.member(&format!("replace {old} {new}")).ok());
+        }
+    });
+    site.start(2, 2, "");
+    site.await_all();
+    [0, 1].into_iter().for_each(|id| site.running[id] = None);
+    let is_healthy = |site: &Site| {
+        site.command(2, "client --config host-2.toml status").output().unwrap().status.success()
+    };
+    wait_for("a status that tolerates stopped learners", || is_healthy(&site).then_some(()));
+    site.running[3] = None;
+    assert!(!is_healthy(&site));
+    site.assert_written(written);
+}
+
+#[test]
+fn stale_config_does_not_confuse_replicas() {
+    if !privileged("stale_config_does_not_confuse_replicas") {
+        return;
+    }
+    let mut site = Site::new("udp", Durability::Disk);
+    std::fs::remove_file(site.file("host-2.toml")).unwrap();
+    for (id, host) in [(2, 3), (1, 2)] {
+        site.stop(id);
+        site.member(&format!("move {id} {}", site.address(host))).unwrap();
+        site.start(id, host, "");
+        site.await_all();
+    }
+    let statuses = site.client(&site.initial_config).statuses(std::time::Duration::from_millis(300)).unwrap();
+    assert!(statuses[2].is_none(), "replica 1 answers there");
+    wait_for("the file", || site.member("save --config host-0.toml").ok());
+    let saved = ClusterConfig::load(&site.file("host-0.toml")).unwrap();
+    assert_eq!(saved.replicas, [0, 2, 3].map(|host| site.address(host)));
+    assert_eq!(saved.config_hash(), site.initial_config.config_hash());
+}

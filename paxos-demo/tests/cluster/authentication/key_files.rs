@@ -1,0 +1,107 @@
+//! Key files: creating them, their permissions, and members that lack one.
+
+use std::path::Path;
+use std::process::Command;
+
+use paxos_demo::cli::BackendChoice;
+use paxos_demo::cluster::process::ReplicaProcess;
+use paxos_demo::config::Durability;
+
+use super::site::{Site, spec};
+use crate::common::{loopback, privileged, program, run, start, wait_for};
+
+fn replica(config: &Path, log: &Path) -> ReplicaProcess {
+    let mut command = Command::new(program());
+    command.arg("replica").arg("--config").arg(config).args(["--id", "2", "--backend", "udp"]);
+    ReplicaProcess::spawn(command, log).unwrap()
+}
+
+/// Both sides log the mismatch.
+#[test]
+fn member_without_key_is_reported() {
+    let mut spec = loopback(3);
+    spec.authenticated = true;
+    let mut cluster = start(spec);
+    cluster.kill(2).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let text = std::fs::read_to_string(cluster.config_path()).unwrap();
+    let keyless: String =
+        text.lines().filter(|l| !l.contains("key_file")).map(|l| format!("{l}\n")).collect();
+    assert_ne!(text, keyless);
+    let config = dir.path().join("cluster.toml");
+    std::fs::write(&config, keyless).unwrap();
+    let third = replica(&config, &dir.path().join("log"));
+    let warning = "only one side has a key";
+    wait_for("the warning of a member with the key", || {
+        cluster.log_tail(0).filter(|log| log.contains(warning))
+    });
+    wait_for("the warning of the keyless member", || {
+        Some(third.log_tail()).filter(|log| log.contains(warning))
+    });
+    // Clients need no key, but their configuration must have `key_file` too.
+    let put = |config: &Path| {
+        run(&["client", "--config", config.to_str().unwrap(), "--timeout-ms", "2000", "put", "k", "v"])
+    };
+    assert!(!put(&config).status.success());
+    wait_for("an answer", || put(&cluster.config_path()).status.success().then_some(()));
+}
+
+#[test]
+fn world_readable_key_file_is_rejected() {
+    let mut spec = loopback(3);
+    spec.authenticated = true;
+    let mut cluster = start(spec);
+    cluster.kill(2).unwrap();
+    let path = cluster.key_file().unwrap();
+    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o644);
+    std::fs::set_permissions(&path, mode).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut third = replica(&cluster.config_path(), &dir.path().join("log"));
+    let status = wait_for("the replica to exit", || third.exited().unwrap());
+    assert_eq!(status.code(), Some(1));
+    assert!(third.log_tail().contains("chmod 600"), "{}", third.log_tail());
+}
+
+#[test]
+fn key_commands_edit_key_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("keys.toml");
+    let key = |arguments: &[&str]| {
+        let (step, rest) = arguments.split_first().unwrap();
+        run(&[&["key", step, path.to_str().unwrap()], rest].concat())
+    };
+    for (arguments, expected) in [
+        (&["new"][..], "accepts 1, sends with 1"),
+        (&["add"], "accepts 1 and 2, sends with 1"),
+        (&["send", "2"], "accepts 1 and 2, sends with 2"),
+        (&["drop", "1"], "accepts 2, sends with 2"),
+    ] {
+        let output = key(arguments);
+        assert_eq!(output.status.code(), Some(0));
+        let printed = String::from_utf8(output.stdout).unwrap();
+        assert!(printed.contains(expected), "{printed}");
+    }
+    let output = key(&["drop", "2"]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(String::from_utf8(output.stderr).unwrap().contains("switch to another key first"));
+}
+
+/// Stored data does not depend on the keys, so a full restart can enable or disable authentication.
+#[test]
+fn data_survives_toggling_authentication() {
+    if !privileged("data_survives_toggling_authentication") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    for (authenticated, expected) in [(false, None), (true, Some("0")), (false, Some("1"))] {
+        let mut spec = spec(BackendChoice::Auto);
+        spec.durability = Durability::Disk;
+        spec.data_dir = Some(dir.path().to_owned());
+        spec.authenticated = authenticated;
+        let mut site = Site::start(spec);
+        assert!(site.statuses().iter().all(|status| status.node.keys.is_some() == authenticated));
+        let mut client = site.cluster.client().unwrap();
+        assert_eq!(client.get(b"k").unwrap().as_deref(), expected.map(str::as_bytes));
+        client.put(b"k", if authenticated { b"1" } else { b"0" }).unwrap();
+    }
+}

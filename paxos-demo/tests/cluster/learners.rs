@@ -1,0 +1,145 @@
+//! Learners, which replicate the log but do not count towards quorums.
+
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use crate::common::{KillOnDrop, Redis, TIMEOUT, free_ports, privileged, program, start, wait_for};
+use paxos_demo::cli::BackendChoice;
+use paxos_demo::cluster::{Cluster, Spec};
+use paxos_demo::config::Durability;
+use paxos_demo::node::NodeStatus;
+use paxos_demo::status::RoleName;
+use paxos_demo::stop::Stop;
+
+const VOTERS: usize = 3;
+
+fn statuses(cluster: &Cluster) -> Vec<Option<NodeStatus>> {
+    // The timeout is short, because usually some replica is down.
+    cluster.statuses(Duration::from_millis(500)).unwrap()
+}
+
+fn leader(cluster: &Cluster) -> usize {
+    wait_for("a leader", || {
+        let leads = |status: &Option<NodeStatus>| {
+            status.as_ref().is_some_and(|status| status.replica.role == RoleName::Leader)
+        };
+        statuses(cluster).iter().position(leads)
+    })
+}
+
+/// Waits until the learner has applied the whole log.
+fn await_learner(cluster: &Cluster) {
+    wait_for("the learner to catch up", || {
+        let all = statuses(cluster);
+        let last = all.iter().flatten().map(|status| status.replica.last_op).max()?;
+        let learner = &all[VOTERS].as_ref()?.replica;
+        (learner.role == RoleName::Follower && learner.applied == last).then_some(())
+    });
+}
+
+fn learner_replicates_without_voting(backend: BackendChoice) {
+    let mut spec = Spec::new(VOTERS + 1).unwrap();
+    (spec.program, spec.backend, spec.observers) = (program(), backend, 1);
+    spec.durability = Durability::Disk;
+    spec.resp_port = Some(free_ports(VOTERS as u16 + 1));
+    let mut cluster = start(spec);
+    let mut client = cluster.client().unwrap();
+    client.put(b"first", b"value").unwrap();
+    await_learner(&cluster);
+
+    // The learner follows a new leader, and catches up after a restart.
+    let first = leader(&cluster);
+    cluster.kill(first).unwrap();
+    client.put(b"second", b"value").unwrap();
+    await_learner(&cluster);
+    cluster.kill(VOTERS).unwrap();
+    client.put(b"third", b"value").unwrap();
+    cluster.restart(VOTERS).unwrap();
+    await_learner(&cluster);
+    assert_ne!(leader(&cluster), VOTERS);
+
+    // One voter and the learner are no quorum.
+    let second = leader(&cluster);
+    cluster.kill(second).unwrap();
+    let mut new_client = cluster.client().unwrap();
+    assert!(new_client.put(b"fourth", b"value").is_err());
+    // The learner still serves local reads.
+    let mut redis = Redis::connect(cluster.resp_address(VOTERS).expect("the spec has a Redis port"));
+    assert_eq!(redis.call(&["READONLY"]), "+OK");
+    assert_eq!(redis.call(&["GET", "third"]), "value");
+    assert_eq!(redis.call(&["MGET", "second", "none"]), "*2");
+    for id in [first, second] {
+        cluster.restart(id).unwrap();
+    }
+    cluster.await_ready(TIMEOUT, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
+}
+
+#[test]
+fn learner_replicates_without_voting_over_udp() {
+    if privileged("learner_replicates_without_voting_over_udp") {
+        learner_replicates_without_voting(BackendChoice::Udp);
+    }
+}
+
+#[cfg(feature = "ebpf")]
+#[test]
+fn learner_replicates_without_voting_over_ebpf() {
+    if privileged("learner_replicates_without_voting_over_ebpf") {
+        learner_replicates_without_voting(BackendChoice::Ebpf);
+    }
+}
+
+/// Unlike `voters.rs`, this applies the new cluster.toml by restarts instead of SIGHUP.
+#[test]
+fn learner_is_added_by_rolling_restart() {
+    if !privileged("learner_is_added_by_rolling_restart") {
+        return;
+    }
+    let mut spec = Spec::new(VOTERS).unwrap();
+    (spec.program, spec.backend) = (program(), BackendChoice::Auto);
+    let mut cluster = start(spec);
+    let mut client = cluster.client().unwrap();
+    client.put(b"before", b"value").unwrap();
+
+    let (file, mut config) = (cluster.config_path(), cluster.config().clone());
+    // The learner runs on the clients' host.
+    let host = cluster.fabric().expect("virtual hosts").host(VOTERS);
+    let (address, netns) = ((host.addr(), 7300).into(), host.netns().path());
+    config.replicas.push(address);
+    config.observers = 1;
+    config.save(&file).unwrap();
+    for id in 0..VOTERS {
+        cluster.kill(id).unwrap();
+        cluster.restart(id).unwrap();
+        cluster.await_ready(TIMEOUT, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
+        client.put(b"meanwhile", &[id as u8]).unwrap();
+    }
+    let directory = file.with_file_name("observer");
+    let learner = |flag: &str| {
+        let mut learner = Command::new("nsenter");
+        learner.arg(format!("--net={}", netns.display())).arg(program());
+        learner.args(["replica", "--id", "3", flag, "--config"]).arg(&file).arg("--data-dir").arg(&directory);
+        KillOnDrop(learner.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
+    };
+    // After losing its directory, the learner can start as a new member or as a replacement.
+    for flag in ["--bootstrap", "--bootstrap", "--replace"] {
+        let running = learner(flag);
+        let copy = file.with_file_name("copy");
+        wait_for("a backup from the learner", || {
+            let mut backup = Command::new(program());
+            backup
+                .arg("backup")
+                .arg(&copy)
+                .args(["--from", "3", "--netns"])
+                .arg(&netns)
+                .arg("--config")
+                .arg(&file);
+            backup.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().success().then_some(())
+        });
+        let read = std::fs::read(&copy).unwrap();
+        assert!(read.windows(6).any(|bytes| bytes == b"before"), "{flag}");
+        drop(running);
+        std::fs::remove_dir_all(&directory).unwrap();
+        std::fs::remove_file(&copy).unwrap();
+    }
+}

@@ -1,0 +1,131 @@
+//! Scripted protocol scenarios (`tests/scripts/*.txt`). Each must pass, and must fail with the planted bug that it names.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use electrode_testkit::by_tier;
+use paxos_demo::plant::{Plant, Plants};
+use paxos_demo::simulate::story::{Scenario, ScenarioResult};
+
+/// Seeds vary only how long processes take to wake up.
+fn seeds() -> u64 {
+    by_tier(2, 8)
+}
+
+fn scenarios() -> Vec<(String, Scenario)> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
+    let entries = fs::read_dir(&folder).expect("the scenario directory");
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("a readable entry").path()).collect();
+    paths.retain(|path| path.extension().is_some_and(|end| end == "txt"));
+    paths.sort();
+    let only = std::env::var("STORY").unwrap_or_default();
+    let named = paths.into_iter().map(|path| {
+        let name = path.file_name().expect("a file").to_string_lossy().into_owned();
+        let text = fs::read_to_string(&path).expect("a readable scenario");
+        let scenario = Scenario::parse(&text).unwrap_or_else(|error| panic!("{name}: {error}"));
+        (name, scenario)
+    });
+    named.filter(|(name, _)| name.starts_with(&only)).collect()
+}
+
+/// The known defects of the paper's artifact and of the VR implementation that it builds on.
+const DEFECTS: [Plant; 15] = [
+    Plant::A1,
+    Plant::A2,
+    Plant::A3,
+    Plant::A4,
+    Plant::A5,
+    Plant::A6,
+    Plant::A7,
+    Plant::A8,
+    Plant::A9,
+    Plant::A11,
+    Plant::A17,
+    Plant::B1,
+    Plant::B2,
+    Plant::B3,
+    Plant::B4,
+];
+
+#[test]
+fn every_known_defect_has_scenario() {
+    let covered: Vec<_> = scenarios().iter().map(|(_, scenario)| scenario.plant()).collect();
+    let defects = DEFECTS.iter().chain(Plant::ALL.iter().filter(|bug| bug.needs_scenario()));
+    let missing: Vec<_> = defects.filter(|defect| !covered.contains(defect)).collect();
+    assert!(missing.is_empty() || std::env::var_os("STORY").is_some(), "no scenario covers {missing:?}");
+}
+
+fn trace(outcome: &ScenarioResult) -> String {
+    outcome.trace.join("\n")
+}
+
+/// Fails at the end, so that one run reports every failing scenario.
+fn fail_if_any(failures: &[String]) {
+    assert!(
+        failures.is_empty(),
+        "{}\n(`STORY=a1 cargo test --test simulation scenarios` runs one)",
+        failures.join("\n")
+    );
+}
+
+#[test]
+fn every_scenario_passes() {
+    let mut failures = Vec::new();
+    for (name, scenario) in scenarios() {
+        for seed in 0..seeds() {
+            let outcome = scenario.run(seed, Plants::NONE);
+            if let Some(failure) = &outcome.spoiled {
+                println!("{name}, seed {seed}:\n{}", trace(&outcome));
+                failures.push(format!("{name}, seed {seed}: {failure}"));
+                break;
+            }
+        }
+    }
+    fail_if_any(&failures);
+}
+
+#[test]
+fn every_scenario_fails_with_its_bug() {
+    let mut failures = Vec::new();
+    for (name, scenario) in scenarios() {
+        for seed in 0..seeds() {
+            let outcome = scenario.run(seed, scenario.plant().into());
+            match &outcome.spoiled {
+                Some(failure) if seed == 0 => println!("{name}: {failure}"),
+                Some(_) => {}
+                None => {
+                    println!("{name}, seed {seed}:\n{}", trace(&outcome));
+                    failures
+                        .push(format!("{name}, seed {seed}: holds although {} is planted", scenario.plant()));
+                    break;
+                }
+            }
+        }
+    }
+    fail_if_any(&failures);
+}
+
+/// Covers every partial partition of five members, including stars and chains.
+#[test]
+fn group_serves_if_any_member_reaches_quorum() {
+    let links: Vec<_> = (0..5).flat_map(|a| (0..a).map(move |b| [a, b])).collect();
+    let mut failures = Vec::new();
+    // An odd step samples every link both cut and whole.
+    for set in (0..1_u64 << links.len()).step_by(by_tier(13, 1)) {
+        let cut: Vec<_> =
+            links.iter().enumerate().filter(|(at, _)| set >> at & 1 == 1).map(|(_, link)| link).collect();
+        let reaches_two = |member| cut.iter().filter(|link| link.contains(&member)).count() <= 2;
+        let expected = if (0..5).any(reaches_two) { "answered" } else { "open" };
+        let drops: String = cut.iter().map(|[a, b]| format!("drop {a} -> {b}\ndrop {b} -> {a}\n")).collect();
+        // Write twice, because the group must stay available.
+        let writes = ["b", "c"].map(|name| {
+            let others: String = (1..5).map(|member| format!("retry {member} {name}\n")).collect();
+            format!("propose 0 {name}\n{others}tick 70\nexpect {name} {expected}\n")
+        });
+        let text =
+            format!("plant: P1\nreplicas 5\npropose 0 a\ntick 20\n{drops}tick 1000\n{}", writes.concat());
+        let outcome = Scenario::parse(&text).unwrap().run(set, Plants::NONE);
+        failures.extend(outcome.spoiled.map(|failure| format!("without {cut:?}: {failure}")));
+    }
+    assert!(failures.is_empty(), "{} of them:\n{}", failures.len(), failures.join("\n"));
+}

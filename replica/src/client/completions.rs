@@ -1,0 +1,115 @@
+//! Delivers a batch of responses to their callers.
+//!
+//! A woken thread often preempts its waker. If the waker held all remaining responses, each would cost two
+//! context switches on a busy machine. Every woken caller therefore helps to deliver the rest.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+
+use super::WriteError;
+use super::queue::{Request, lock};
+
+/// The outcome of a request.
+pub(crate) type Outcome = Result<Vec<u8>, WriteError>;
+
+/// Responses that have not been delivered yet.
+#[derive(Debug)]
+pub(crate) struct CompletionBatch(Mutex<VecDeque<(Request, Outcome)>>);
+
+/// A caller's own outcome, and the batch that it should help to deliver.
+pub(crate) type Completion = (Outcome, Option<Arc<CompletionBatch>>);
+
+/// Wakes the callers of completed requests.
+pub(crate) fn complete_all(completed: &mut Vec<(Request, Outcome)>) {
+    if completed.len() > 1 {
+        return Arc::new(CompletionBatch(Mutex::new(std::mem::take(completed).into()))).drain();
+    }
+    complete_directly(completed);
+}
+
+/// Wakes the callers without their help.
+pub(crate) fn complete_directly(completed: &mut Vec<(Request, Outcome)>) {
+    for (request, outcome) in completed.drain(..) {
+        // The caller may have been dropped.
+        let _ = request.responder.send((outcome, None));
+    }
+}
+
+impl CompletionBatch {
+    /// Delivers responses until none is left.
+    pub fn drain(self: &Arc<Self>) {
+        // The lock must not be held while waking a caller.
+        let next = || lock(&self.0).pop_front();
+        while let Some((request, outcome)) = next() {
+            // The caller may have been dropped.
+            let _ = request.responder.send((outcome, Some(Arc::clone(self))));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::Pin;
+    use std::sync::atomic::{AtomicU8, Ordering};
+    use std::task::{Context, Poll, Wake, Waker};
+
+    use super::super::queue::Consumer;
+    use super::*;
+    use crate::machine::RequestKind;
+
+    type Caller = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+
+    fn submit(consumer: &Consumer) -> Caller {
+        Box::pin(consumer.queue.clone().submit(RequestKind::Write, Vec::new(), None))
+    }
+
+    fn poll(caller: &mut Caller, waker: &Waker) -> Poll<Outcome> {
+        caller.as_mut().poll(&mut Context::from_waker(waker))
+    }
+
+    /// Takes all requests, and pairs each with its index as the response.
+    fn completed(consumer: &mut Consumer) -> Vec<(Request, Outcome)> {
+        consumer.take().0.zip((0..).map(|number| Ok(vec![number]))).collect()
+    }
+
+    /// A caller that runs inside `wake`, as if it had preempted the waker.
+    struct Eager {
+        caller: Mutex<Option<Caller>>,
+        done: Arc<AtomicU8>,
+    }
+
+    impl Wake for Eager {
+        fn wake(self: Arc<Self>) {
+            let mut caller = self.caller.lock().unwrap().take().expect("it is woken once");
+            let outcome = poll(&mut caller, Waker::noop());
+            // Each caller wakes the next before it returns, so the last one finishes first.
+            assert_eq!(outcome, Poll::Ready(Ok(vec![3 - self.done.fetch_add(1, Ordering::Relaxed)])));
+        }
+    }
+
+    #[test]
+    fn woken_caller_delivers_remaining_responses() {
+        let mut consumer = Consumer::new(10).unwrap();
+        let done = Arc::new(AtomicU8::new(0));
+        for _ in 0..4 {
+            let eager = Arc::new(Eager { caller: Mutex::new(None), done: Arc::clone(&done) });
+            let mut caller = submit(&consumer);
+            assert!(poll(&mut caller, &Arc::clone(&eager).into()).is_pending());
+            *eager.caller.lock().unwrap() = Some(caller);
+        }
+        complete_all(&mut completed(&mut consumer));
+        assert_eq!(done.load(Ordering::Relaxed), 4);
+    }
+
+    #[test]
+    fn dropped_caller_does_not_block_others() {
+        let mut consumer = Consumer::new(10).unwrap();
+        let mut callers = [submit(&consumer), submit(&consumer), submit(&consumer)];
+        callers.iter_mut().for_each(|caller| assert!(poll(caller, Waker::noop()).is_pending()));
+        let [dropped, mut second, mut third] = callers;
+        drop(dropped);
+        complete_all(&mut completed(&mut consumer));
+        assert_eq!(poll(&mut third, Waker::noop()), Poll::Ready(Ok(vec![2])));
+        assert_eq!(poll(&mut second, Waker::noop()), Poll::Ready(Ok(vec![1])));
+    }
+}

@@ -1,0 +1,119 @@
+//! Builds the member list from probe responses.
+//!
+//! A member that responds is listed at its source address. The other addresses come from the member that has
+//! applied the most ops.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
+
+use super::Member;
+use crate::client::session::{Group, random_id};
+use crate::wire::compat::QUERIES_MAX;
+use crate::wire::message::{ChangeAddress, ChangeVote, MemberList, Packet};
+use crate::wire::recovery::{Datagram, Request, Response, Step};
+
+#[derive(Default)]
+pub(super) struct MemberProbe {
+    pub nonce: u64,
+    /// The incarnation and commit number of each member.
+    seen: BTreeMap<ReplicaId, (u32, OpNumber)>,
+    /// How often each member has sent its list since it last responded to a change.
+    skipped: BTreeMap<ReplicaId, u8>,
+    pub responders: BTreeMap<ReplicaId, SocketAddr>,
+    pub removed: ReplicaSet,
+    versions: BTreeMap<ReplicaId, u8>,
+    applied: u64,
+    voters: ReplicaSet,
+    addresses: Vec<SocketAddr>,
+}
+
+impl MemberProbe {
+    pub fn new(group: &Group) -> Self {
+        let (voters, addresses) = (ReplicaSet::all(group.voters()), group.members().to_vec());
+        Self { nonce: random_id(), voters, addresses, ..Self::default() }
+    }
+
+    pub fn list_request(&self) -> Vec<u8> {
+        let mut list_request = Vec::new();
+        ChangeAddress { nonce: self.nonce, member: ReplicaId(0), to: None, only_tries: true }
+            .encode(&mut list_request);
+        list_request
+    }
+
+    /// Returns a request for the fields that the member list's wire format lacks.
+    pub fn inspect_request(&self) -> Request {
+        Request::new(self.nonce, Step::Inspect)
+    }
+
+    /// Returns the payloads that request a change. A member that keeps ignoring them runs an older release,
+    /// so it also gets the legacy format.
+    pub fn requests(&self, to: ReplicaId, step: Step) -> Vec<Vec<u8>> {
+        let (nonce, mut legacy) = (self.nonce, Vec::new());
+        match step {
+            _ if self.skipped.get(&to) < Some(&QUERIES_MAX) => {}
+            Step::Vote { member, votes, dry_run } => {
+                ChangeVote { nonce, member, votes, only_tries: dry_run }.encode(&mut legacy)
+            }
+            Step::Move { member, to, dry_run } => {
+                ChangeAddress { nonce, member, to: Some(to), only_tries: dry_run }.encode(&mut legacy)
+            }
+            _ => {}
+        }
+        let current = self.seen.get(&to).map(|seen| Request { nonce, seen: *seen, step }.encode());
+        current.into_iter().chain((!legacy.is_empty()).then_some(legacy)).collect()
+    }
+
+    pub fn on_packet(&mut self, packet: &Packet<'_>, from: SocketAddr) {
+        if matches!(packet, Packet::VoteAnswer(response) if response.nonce == self.nonce) {
+            self.skipped.retain(|member, skipped| self.responders[member] != from || *skipped >= QUERIES_MAX);
+        }
+    }
+
+    pub fn on_inspected(&mut self, response: &Response) {
+        if response.nonce == self.nonce {
+            self.seen.insert(response.member, (response.incarnation, response.commit));
+            self.versions.insert(response.member, response.protocol_version);
+            self.removed = ReplicaSet::from_mask(self.removed.mask() | response.removed);
+        }
+    }
+
+    pub fn on_member_list(&mut self, list: &MemberList<'_>, from: SocketAddr) {
+        if list.nonce != self.nonce {
+            return;
+        }
+        self.responders.insert(list.from, from);
+        let skipped = self.skipped.entry(list.from).or_default();
+        *skipped = skipped.saturating_add(1);
+        if list.applied < self.applied {
+            return;
+        }
+        (self.applied, self.voters) = (list.applied, list.voters);
+        for (index, reported) in list.members().into_iter().enumerate() {
+            match self.addresses.get_mut(index) {
+                Some(_) if reported.ip().is_unspecified() => {}
+                // Keep the scope ID of a link-local address, which is specific to this host.
+                Some(known) => {
+                    known.set_ip(reported.ip());
+                    known.set_port(reported.port());
+                }
+                None => self.addresses.push(reported),
+            }
+        }
+    }
+
+    pub fn members(&self) -> Vec<Member> {
+        let member = |(id, reported): (ReplicaId, &SocketAddr)| {
+            let from = self.responders.get(&id);
+            Member {
+                address: *from.unwrap_or(reported),
+                votes: self.voters.contains(id),
+                answers: from.is_some(),
+                removed: self.removed.contains(id),
+                protocol_version: self.versions.get(&id).copied(),
+            }
+        };
+        (0..).map(ReplicaId).zip(&self.addresses).map(member).collect()
+    }
+}

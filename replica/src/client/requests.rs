@@ -1,0 +1,65 @@
+//! The requests that nodes and clients share.
+
+use std::sync::Arc;
+
+use super::queue::Queue;
+use super::{Call, Reason, Ticket, WriteError};
+use crate::api::{self, Api};
+use crate::machine::{RequestKind, guarded};
+
+/// Submits a write. With a ticket, it is applied at most once even across restarts of the caller.
+pub(crate) fn write<A: Api>(
+    queue: &Arc<Queue>,
+    command: &A::Command,
+    ticket: Option<Ticket>,
+) -> Call<A::Response, WriteError> {
+    let (queue, command) = (queue.clone(), encode::<A>(command));
+    Call::new(async move {
+        decode_response::<A>(&write_raw(queue, command?, ticket).await?).map_err(WriteError::Applied)
+    })
+}
+
+pub(crate) async fn write_raw(
+    queue: Arc<Queue>,
+    command: Vec<u8>,
+    ticket: Option<Ticket>,
+) -> Result<Vec<u8>, WriteError> {
+    let response = queue.submit(RequestKind::Write, command, ticket).await;
+    response.map_err(|error| if ticket.is_some() { error.for_ticket() } else { error })
+}
+
+pub(super) fn encode<A: Api>(command: &A::Command) -> Result<Vec<u8>, WriteError> {
+    catch_serde(|| api::encode_command::<A>(command))
+        .map_err(|cause| WriteError::NotApplied(Reason::Unwritable(cause)))
+}
+
+/// Registers a session in the client table, with a write that changes nothing.
+pub(crate) fn session(queue: &Arc<Queue>, no_op: Vec<u8>) -> Call<Ticket, WriteError> {
+    let (queue, ticket) = (queue.clone(), Ticket { session: super::session::random_id(), number: 1 });
+    Call::new(
+        async move { queue.submit(RequestKind::Write, no_op, Some(ticket)).await.map(|_| ticket.next()) },
+    )
+}
+
+/// Encodes a query for `read`, and decodes the response.
+pub(crate) fn read<A: Api, F>(query: &A::Query, read: impl FnOnce(Vec<u8>) -> F) -> Call<A::Response, Reason>
+where
+    F: Future<Output = Result<Vec<u8>, Reason>> + Send + 'static,
+{
+    let mut bytes = Vec::new();
+    let call =
+        catch_serde(|| api::encode::<A>(query, &mut bytes)).map(|()| read(bytes)).map_err(Reason::Unwritable);
+    Call::new(async move { decode_response::<A>(&call?.await?) })
+}
+
+pub(super) fn decode_response<A: Api>(response: &[u8]) -> Result<A::Response, Reason> {
+    if response.is_empty() {
+        return Err(Reason::AnswerTooLong);
+    }
+    catch_serde(|| api::decode_response::<A>(response)).map_err(Reason::AnswerUnreadable)
+}
+
+/// Runs serde code of the application, and describes its error or panic.
+fn catch_serde<T, E: ToString>(run: impl FnOnce() -> Result<T, E>) -> Result<T, String> {
+    guarded(run)?.map_err(|error| error.to_string())
+}

@@ -1,0 +1,73 @@
+//! Tracks which copies of a request may still be applied.
+//!
+//! A replica that refuses a copy names its attempt number. That settles only a copy that stayed in this process, because a network
+//! may deliver a duplicate at any later time.
+
+use crate::wire::cancellation::Cancellation;
+
+/// The number of attempts that are tracked individually. Later ones never count as refused.
+const TRACKED_MAX: u16 = 63;
+
+/// The complete transmissions of a request. For a fragmented command, those of its last fragment.
+#[derive(Debug, Default)]
+pub(super) struct Attempts {
+    sent: u32,
+    /// A bitmap of the attempts that have not been refused.
+    outstanding: u64,
+    has_left_process: bool,
+}
+
+impl Attempts {
+    pub fn sent(&self) -> u32 {
+        self.sent
+    }
+
+    /// Returns the number of the next attempt, starting at 1.
+    pub fn next_attempt(&self) -> u16 {
+        u16::try_from(self.sent + 1).unwrap_or(u16::MAX).min(Cancellation::ATTEMPT - 1)
+    }
+
+    pub fn on_sent(&mut self, is_local: bool) {
+        self.outstanding |= 1 << (self.next_attempt() - 1).min(TRACKED_MAX);
+        self.sent += 1;
+        self.has_left_process |= !is_local;
+    }
+
+    /// Records that a replica refused an attempt. Zero identifies no attempt.
+    pub fn on_refused(&mut self, attempt: u16) {
+        if (1..=TRACKED_MAX).contains(&attempt) {
+            self.outstanding &= !(1 << (attempt - 1));
+        }
+    }
+
+    /// Returns whether any attempt has not been refused.
+    pub fn has_outstanding(&self) -> bool {
+        self.outstanding != 0
+    }
+
+    /// Returns whether no copy can be applied any more.
+    pub fn is_settled(&self) -> bool {
+        !self.has_outstanding() && !self.has_left_process
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_settle_only_tracked_local_attempts() {
+        for (count, is_local, is_settled) in
+            [(0, false, true), (2, true, true), (1, false, false), (64, true, false)]
+        {
+            let mut attempts = Attempts::default();
+            (0..count).for_each(|_| attempts.on_sent(is_local));
+            for attempt in 1..=count {
+                attempts.on_refused(attempt - 1);
+                assert!(attempts.has_outstanding());
+                attempts.on_refused(attempt);
+            }
+            assert_eq!(attempts.is_settled(), is_settled);
+        }
+    }
+}

@@ -1,0 +1,357 @@
+//! Events that a replica reports to the operator.
+
+use std::net::SocketAddr;
+
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use thiserror::Error;
+
+/// A change of a replica's state.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Error)]
+pub enum ReplicaEvent {
+    /// This replica leads.
+    #[error("leads view {view}")]
+    Leads {
+        /// The view.
+        view: View,
+    },
+    /// This replica follows.
+    #[error("follows replica {leader} in view {view}")]
+    Follows {
+        /// The view.
+        view: View,
+        /// Its leader.
+        leader: ReplicaId,
+    },
+    /// This replica leaves a view.
+    #[error("leaves view {view}: {why}")]
+    Leaves {
+        /// The view.
+        view: View,
+        /// The reason.
+        why: ViewChangeReason,
+    },
+    /// This replica starts to recover its state from its peers.
+    #[error("is recovering the committed state from the other replicas (view {view})")]
+    Recovers {
+        /// The last view that it knows of.
+        view: View,
+    },
+    /// This follower needs ops that the leader has compacted, and fetches a snapshot.
+    #[error("is too far behind and is fetching a snapshot; it has ops up to {have}")]
+    CatchesUp {
+        /// Last op that it holds.
+        have: OpNumber,
+    },
+    /// Progress of a snapshot transfer.
+    #[error("has fetched {} of {} MiB of the snapshot", bytes >> 20, of_bytes >> 20)]
+    Fetches {
+        /// Bytes received.
+        bytes: u64,
+        /// Size of the snapshot.
+        of_bytes: u64,
+    },
+    /// This replica truncates ops that the log of a new view lacks.
+    #[error(
+        "truncates its log from op {first}, because the new view lacks those ops; none was acknowledged \
+         to a client, unless a data directory was rolled back"
+    )]
+    GivesUp {
+        /// The first truncated op.
+        first: OpNumber,
+    },
+    /// This replica has caught up.
+    #[error("has caught up to op {op}")]
+    Recovered {
+        /// Last op.
+        op: OpNumber,
+    },
+    /// An unreachable member responds again.
+    #[error("replica {member} is reachable again")]
+    Back {
+        /// The member.
+        member: ReplicaId,
+    },
+    /// This replica stops monitoring an unreachable member, because the leader now does.
+    #[error(
+        "no longer monitors replica {member}: the leader, replica {leader}, now reports whether it is \
+         reachable"
+    )]
+    LeftToLeader {
+        /// The member.
+        member: ReplicaId,
+        /// The leader.
+        leader: ReplicaId,
+    },
+    /// Too few logs are intact to elect a leader, and this replica has the best of the others (D10).
+    #[error("compared its log with those of the other voters, and resumes voting at op {op}")]
+    ResumesVoting {
+        /// The view that its log belongs to.
+        view: View,
+        /// Its last op.
+        op: OpNumber,
+    },
+    /// Too few reachable voters have an intact log (D10).
+    #[error(
+        "this replica's log may be incomplete, so the group waits for replicas {members:?}, which may hold the missing writes. Start \
+         them. If they are running, check that they are reachable and have loaded a cluster.toml that lists this replica. \
+         Only if they are lost for good, recover the group without them"
+    )]
+    AwaitsLogs {
+        /// The voters that have not reported.
+        members: ReplicaSet,
+    },
+    /// Acknowledged writes may be missing from every log (D13).
+    #[error(
+        "the logs of replicas {members:?} may be incomplete, and the others do not form a quorum, so the \
+         group waits. Recovering the group resumes from the best log and reports which writes may be \
+         missing"
+    )]
+    AwaitsOperator {
+        /// The voters without an intact log.
+        members: ReplicaSet,
+    },
+    /// No log in a quorum of votes holds a committed op (D17).
+    #[error(
+        "op {op} was committed, but the replicas that vote lack it, so the group waits. Start the replica with the newest data \
+         directory. If it is running, or lost for good, recover the group"
+    )]
+    AwaitsCommitted {
+        /// The op.
+        op: OpNumber,
+    },
+    /// The histories of two members cannot both be true (D17).
+    #[error(
+        "replica {member} and this replica have conflicting histories, so they ignore each other: data directories were restored, \
+         recovered or bootstrapped separately. If neither has a leader, recover the group"
+    )]
+    Conflict {
+        /// The other member.
+        member: ReplicaId,
+    },
+    /// The operator recovers the group (D13).
+    #[error("the operator accepted the loss of any writes after op {last_op}")]
+    LossAccepted {
+        /// The last op of the best log.
+        last_op: OpNumber,
+    },
+    /// The replica has stored a new protocol version (M8).
+    #[error("the group runs protocol version {version}")]
+    Upgraded {
+        /// The version.
+        version: u8,
+    },
+    /// A member runs a release that is too old for the group.
+    #[error(
+        "replica {member} cannot join, because it does not support protocol version {version}: upgrade it"
+    )]
+    Outdated {
+        /// The member.
+        member: ReplicaId,
+        /// The group's version.
+        version: u8,
+    },
+    /// A member gets no more traffic (M9).
+    #[error("replica {member} was removed for good")]
+    Removed {
+        /// The member.
+        member: ReplicaId,
+    },
+    /// Committed ops keep waiting for the state machine, as during a replay.
+    #[error(
+        "the state machine is behind: it has applied op {applied} of {commit}, and needs about {delay_ms} ms for the rest"
+    )]
+    Applying {
+        /// The last applied op.
+        applied: OpNumber,
+        /// The last committed op.
+        commit: OpNumber,
+        /// An estimate from the recent speed.
+        delay_ms: u64,
+    },
+    /// A state transfer waits for the state machine.
+    #[error("the state machine is restoring a snapshot, of which {} of {} MiB have arrived", bytes >> 20, of_bytes >> 20)]
+    Restoring {
+        /// Bytes received.
+        bytes: u64,
+        /// Size of the snapshot.
+        of_bytes: u64,
+    },
+    /// One call has taken longer than a leader timeout.
+    #[error(
+        "the state machine is slow: one {call} call has been running for {ms} ms, and requests to this replica wait for it"
+    )]
+    SlowCall {
+        /// Its kind.
+        call: MachineCall,
+        /// The time so far.
+        ms: u64,
+    },
+    /// One call has taken so long that a leader steps down.
+    #[error(
+        "the state machine hangs: one {call} call has been running for {ms} ms. This replica leads only if no other can"
+    )]
+    HungCall {
+        /// Its kind.
+        call: MachineCall,
+        /// The time so far.
+        ms: u64,
+    },
+    /// This replica declines to lead a view.
+    #[error(
+        "does not lead view {view}, because its state machine is failing, or far behind that of replica {member}"
+    )]
+    Declines {
+        /// The view.
+        view: View,
+        /// The next leader.
+        member: ReplicaId,
+    },
+    /// The digests of the whole state differ.
+    #[error(
+        "this replica diverged from its leader, replica {leader}: their states differ after op {op}. `apply` is not \
+         deterministic, their application versions behave differently, or files were changed. If this persists, replace the members whose state is wrong"
+    )]
+    StateDiffers {
+        /// The leader.
+        leader: ReplicaId,
+        /// The op after which they compared.
+        op: OpNumber,
+    },
+    /// A reported divergence has ended.
+    #[error("this replica agrees with its group again")]
+    Converged,
+    /// A state transfer has waited for the state machine for ten leader timeouts.
+    #[error(
+        "the state machine's restore has held up the state transfer for {ms} ms. This replica keeps waiting for it"
+    )]
+    SlowRestore {
+        /// The time so far.
+        ms: u64,
+    },
+    /// A state transfer has lost its progress.
+    #[error(
+        "the state transfer starts again, because the donor has discarded its snapshot or the log after it"
+    )]
+    TransferRestarts,
+}
+
+/// A kind of application code.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Error)]
+#[non_exhaustive]
+pub enum MachineCall {
+    /// A command.
+    #[error("apply")]
+    Apply,
+    /// A query, or a closure that reads the state.
+    #[error("read")]
+    Read,
+    /// Cloning the state, or freeing one that a snapshot replaced.
+    #[error("snapshot")]
+    Snapshot,
+}
+
+impl MachineCall {
+    /// All kinds, in the order of their declaration.
+    pub const ALL: [Self; 3] = [Self::Apply, Self::Read, Self::Snapshot];
+}
+
+/// The structured fields of a logged event.
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
+pub struct EventFields {
+    /// A view.
+    pub view: Option<View>,
+    /// A peer, or the view's leader.
+    pub member: Option<ReplicaId>,
+    /// An op.
+    pub op: Option<OpNumber>,
+    /// The source or destination of the packets concerned.
+    pub address: Option<SocketAddr>,
+}
+
+impl EventFields {
+    /// Returns fields that name only `member`.
+    pub fn member(member: ReplicaId) -> Self {
+        Self { member: Some(member), ..Self::default() }
+    }
+
+    /// Adds an address.
+    pub fn at(self, address: SocketAddr) -> Self {
+        Self { address: Some(address), ..self }
+    }
+}
+
+impl ReplicaEvent {
+    /// Whether service or data is affected, so that the event is logged as a warning.
+    pub(crate) fn is_warning(&self) -> bool {
+        matches!(
+            self,
+            Self::Leaves { why: ViewChangeReason::Alone, .. }
+                | Self::AwaitsLogs { .. }
+                | Self::AwaitsCommitted { .. }
+                | Self::Conflict { .. }
+                | Self::AwaitsOperator { .. }
+                | Self::LossAccepted { .. }
+                | Self::Outdated { .. }
+                | Self::StateDiffers { .. }
+                | Self::SlowRestore { .. }
+                | Self::TransferRestarts
+                | Self::SlowCall { .. }
+                | Self::HungCall { .. }
+        )
+    }
+
+    /// Returns the structured fields to log with this event.
+    pub fn fields(&self) -> EventFields {
+        let (mut view, mut member, mut op) = (None, None, None);
+        match *self {
+            Self::Leads { view: new } | Self::Recovers { view: new } => view = Some(new),
+            Self::Leaves { view: old, .. } => view = Some(old),
+            Self::Follows { view: new, leader } => (view, member) = (Some(new), Some(leader)),
+            Self::Recovered { op: last } | Self::CatchesUp { have: last } => op = Some(last),
+            Self::ResumesVoting { view: log_view, op: last } => (view, op) = (Some(log_view), Some(last)),
+            Self::GivesUp { first } => op = Some(first),
+            Self::LossAccepted { last_op } | Self::AwaitsCommitted { op: last_op } => op = Some(last_op),
+            Self::Applying { applied, .. } => op = Some(applied),
+            Self::Declines { view: own, member: next } => (view, member) = (Some(own), Some(next)),
+            Self::StateDiffers { leader, op: at } => (member, op) = (Some(leader), Some(at)),
+            Self::Fetches { .. }
+            | Self::Converged
+            | Self::SlowRestore { .. }
+            | Self::TransferRestarts
+            | Self::Restoring { .. }
+            | Self::SlowCall { .. }
+            | Self::HungCall { .. }
+            | Self::Upgraded { .. }
+            | Self::AwaitsLogs { .. }
+            | Self::AwaitsOperator { .. } => {}
+            Self::Outdated { member: other, .. }
+            | Self::Removed { member: other }
+            | Self::Conflict { member: other } => member = Some(other),
+            Self::Back { member: other } | Self::LeftToLeader { member: other, .. } => member = Some(other),
+        }
+        EventFields { view, member, op, address: None }
+    }
+}
+
+/// The reason for leaving a view.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Error)]
+pub enum ViewChangeReason {
+    /// A quorum cannot reach the leader.
+    #[error("the leader is unreachable")]
+    Silence,
+    /// The leader cannot reach a quorum, or gets no acks from one.
+    #[error("this leader cannot reach a quorum")]
+    Alone,
+    /// The leader is transferring leadership.
+    #[error("this leader is transferring leadership")]
+    Handover,
+    /// The leader restarted, or a restarted member needs a new view to recover.
+    #[error("a member restarted")]
+    Restart,
+    /// Other members have left the view.
+    #[error("other members started a view change")]
+    Others,
+    /// A new group moves to the newest protocol version that all its members have.
+    #[error("the group is moving to protocol version 2")]
+    Upgrade,
+}

@@ -1,0 +1,209 @@
+//! A replica's persistent metadata (`past.json`): incarnation history, cluster ID and membership.
+
+use super::identity::Starts;
+use crate::wire::address::MemberAddresses;
+use crate::wire::history::{History, Timeline};
+use crate::wire::info::Version;
+use crate::wire::log_report::LogState;
+use crate::wire::voters::Voters;
+use electrode::types::{ReplicaId, ReplicaSet, View};
+use serde::{Deserialize, Serialize};
+
+/// Beyond this many incarnation ranges, the oldest are merged.
+const RANGES_MAX: usize = 1000;
+/// Returns whether a storage ID belongs to the replacement of a lost directory (D9). Such an ID is random and
+/// has its top bit set. Any other is the directory's first incarnation.
+pub fn is_replacement(storage_id: u32) -> bool {
+    storage_id & crate::wire::compat::REPLACEMENT_BIT != 0
+}
+
+/// The metadata in a data directory that rollback detection and the handshake need.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReplicaMeta {
+    /// This directory's incarnations, as inclusive ranges, oldest first.
+    #[serde(rename = "lives")]
+    incarnations: Vec<(u32, u32)>,
+    /// The last known incarnation of each peer. 0 or a missing element means that the peer is unknown.
+    #[serde(rename = "met")]
+    peer_incarnations: Vec<u32>,
+    #[serde(rename = "forgot")]
+    needs_recovery: bool,
+    /// The lowest view in which the replica may recover. It may have forgotten promises made in earlier views.
+    #[serde(default)]
+    #[serde(rename = "recovers_in")]
+    recovery_view: View,
+    /// The cluster ID, or 0 if there is none yet (D8).
+    #[serde(default)]
+    #[serde(rename = "founding")]
+    cluster_id: u64,
+    /// The last voter change that this replica has committed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "electorate")]
+    voters: Option<Voters>,
+    /// The member addresses set by the log.
+    #[serde(default, skip_serializing_if = "MemberAddresses::is_empty")]
+    #[serde(rename = "places")]
+    pub(super) addresses: MemberAddresses,
+    /// With `needs_recovery`: the replica may resume voting without the operator (D10).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    may_resume: bool,
+    /// Members that a release without timelines has fenced (D13).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    fenced: Vec<ReplicaId>,
+    /// The group's protocol version, from 3 on (M8). Release 0.1.1 refuses a directory that has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) protocol_version: Option<Version>,
+    /// This member started from a backup, which determines the cluster ID (D14).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    restored: bool,
+    /// The last recovery (D13). Releases without timelines refuse a directory that has one. The boxes keep an `Action` small.
+    #[serde(default, skip_serializing_if = "Timeline::is_first")]
+    pub(crate) timeline: Box<Timeline>,
+    /// This field and the next have files of their own, so that older releases can still open the directory.
+    #[serde(skip)]
+    pub(crate) starts: Box<Starts>,
+    /// The history as stored when the replica started.
+    #[serde(skip)]
+    pub(crate) history: Box<History>,
+}
+
+impl ReplicaMeta {
+    /// Records the start of `incarnation`. `previous` is the previous one, or 0. Earlier releases recorded no
+    /// incarnations, so any gap up to `previous` is attributed to them.
+    pub fn record_incarnation(&mut self, previous: u32, incarnation: u32) {
+        let last = self.last_incarnation();
+        if previous > last {
+            self.incarnations.push((last + 1, previous));
+        }
+        self.add(incarnation);
+    }
+
+    /// Returns whether the log may lack acknowledged ops, so that the replica has to recover.
+    pub fn needs_recovery(&self) -> bool {
+        self.needs_recovery
+    }
+
+    /// Records a rollback. One recovery in `view` or later covers the promises of all incarnations up to `incarnation`.
+    pub(super) fn mark_rolled_back(&mut self, incarnation: u32, view: View) {
+        // A peer that never saw this replica reports incarnation 0.
+        self.incarnations = vec![(0, incarnation)];
+        (self.needs_recovery, self.may_resume, self.recovery_view) = (true, false, view);
+        self.starts.recovered_view = view;
+    }
+
+    /// Returns `view`, raised to the lowest recovery view if a recovery is pending.
+    pub(super) fn recovery_view(&self, view: View) -> View {
+        if self.needs_recovery { view.max(self.recovery_view) } else { view }
+    }
+
+    /// Returns the cluster ID, or 0 if there is none yet.
+    pub fn cluster_id(&self) -> u64 {
+        self.cluster_id
+    }
+
+    /// Returns the voters, if they have ever changed.
+    pub fn voters(&self) -> Option<Voters> {
+        self.voters
+    }
+
+    pub(super) fn set_voters(&mut self, voters: Voters) {
+        self.voters = Some(voters);
+    }
+
+    /// Sets the cluster ID.
+    pub fn set_cluster_id(&mut self, cluster_id: u64) {
+        self.cluster_id = cluster_id;
+    }
+
+    /// A restored group excludes older releases, which may skip the query for the cluster ID.
+    pub(crate) fn mark_restored(&mut self) {
+        (self.restored, self.protocol_version) = (true, Some(Version::LATEST));
+    }
+
+    pub(crate) fn is_restored(&self) -> bool {
+        self.restored
+    }
+
+    pub(crate) fn has_known_peers(&self) -> bool {
+        self.peer_incarnations.iter().any(|incarnation| *incarnation != 0)
+    }
+
+    /// Records that ops which may have been acknowledged are missing from the log.
+    pub fn mark_log_incomplete(&mut self) {
+        self.degrade_log(LogState::Incomplete);
+    }
+
+    /// Records that the log is in `state`, unless it is in a worse one already.
+    pub fn degrade_log(&mut self, state: LogState) {
+        let state = state.max(self.log_state());
+        if !self.needs_recovery && state != LogState::Intact {
+            (self.needs_recovery, self.recovery_view) = (true, View(0));
+        }
+        self.may_resume = state == LogState::Uncertain;
+    }
+
+    /// Whether the log holds everything that the replica acknowledged.
+    pub fn log_state(&self) -> LogState {
+        match (self.needs_recovery, self.may_resume) {
+            (false, _) => LogState::Intact,
+            // The `recover` of an older release let a replaced or rolled-back log resume, which is not safe.
+            (true, true) if self.recovery_view == View(0) => LogState::Uncertain,
+            (true, _) => LogState::Incomplete,
+        }
+    }
+
+    /// Drops the membership changes that a recovery has discarded.
+    pub(super) fn enter_timeline(&mut self, timeline: Timeline) {
+        (*self.timeline, self.cluster_id) = (timeline, timeline.cluster_id);
+        self.voters.take_if(|voters| voters.since > timeline.start.op);
+        self.addresses.rewind(timeline.start.op);
+        // The timeline decides who is fenced, and no earlier promise counts in it.
+        self.fenced.clear();
+        self.peer_incarnations.clear();
+    }
+
+    /// Makes the next incarnation higher than `known`, without claiming that one.
+    pub(super) fn skip_incarnations(&mut self, known: u32) {
+        self.add(known + 1);
+    }
+
+    /// The next incarnation follows this one.
+    pub(crate) fn last_incarnation(&self) -> u32 {
+        self.incarnations.last().map_or(0, |(_, last)| *last)
+    }
+
+    pub(super) fn mark_intact(&mut self) {
+        (self.needs_recovery, self.may_resume) = (false, false);
+    }
+
+    pub(super) fn fenced(&self) -> ReplicaSet {
+        self.fenced.iter().copied().filter(|member| member.index() < electrode::abi::MEMBERS_MAX).collect()
+    }
+
+    pub(super) fn set_fenced(&mut self, members: ReplicaSet) {
+        self.fenced = members.iter().collect();
+    }
+
+    fn add(&mut self, incarnation: u32) {
+        self.incarnations.push((incarnation, incarnation));
+        if self.incarnations.len() > RANGES_MAX {
+            let (first, _) = self.incarnations.remove(0);
+            self.incarnations[0].0 = first.min(self.incarnations[0].0);
+        }
+    }
+
+    pub(super) fn has_incarnation(&self, incarnation: u32) -> bool {
+        self.incarnations.iter().any(|(first, last)| (*first..=*last).contains(&incarnation))
+    }
+
+    /// Returns the last known incarnation of `peer`, or 0.
+    pub fn peer_incarnation(&self, peer: ReplicaId) -> u32 {
+        self.peer_incarnations.get(peer.index()).copied().unwrap_or(0)
+    }
+
+    pub(super) fn set_peer_incarnation(&mut self, peer: ReplicaId, incarnation: u32) {
+        self.peer_incarnations.resize(self.peer_incarnations.len().max(peer.index() + 1), 0);
+        self.peer_incarnations[peer.index()] = incarnation;
+    }
+}

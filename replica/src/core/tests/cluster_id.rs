@@ -1,0 +1,239 @@
+//! Tests of cluster IDs, which tell apart the directories of separate bootstraps (D8).
+
+use super::*;
+use crate::core::meta::ReplicaMeta;
+
+/// Returns a member's incarnation in the earlier cluster.
+fn old_incarnation(member: u8) -> u32 {
+    incarnation_of(member) - 50
+}
+
+fn cluster_id(replica: &mut Replica) -> u64 {
+    replica.state.meta().cluster_id()
+}
+
+/// Starts replica `me` of three with its directory from the earlier cluster.
+fn from_old_cluster(me: u8, durable: bool) -> Replica {
+    let mut meta = ReplicaMeta::default();
+    meta.record_incarnation(0, old_incarnation(me));
+    meta.set_cluster_id(77);
+    let met = (0..3).map(|member| if member == me { 0 } else { old_incarnation(member) }).collect();
+    let config = ReplicaConfig { born: old_incarnation(me), met, past: meta, durable, ..config(me, 3) };
+    let (view, last_normal_view) = (View(4), View(4));
+    let stored = StoredState::Log { view, last_normal_view, snapshot: None, log: Vec::new() };
+    Replica::start(0, config, stored).unwrap()
+}
+
+/// Delivers all messages between the replicas, and returns their other actions.
+fn exchange(replicas: &mut [Replica]) -> Vec<(u8, Action)> {
+    let mut rest = Vec::new();
+    for _ in 0..100 {
+        for at in 0..replicas.len() {
+            let (from, incarnation) = (replicas[at].config().me, replicas[at].config().incarnation);
+            while let Some(action) = replicas[at].next_action() {
+                match action {
+                    Action::Send { to, message } => {
+                        if let Some(other) = replicas.iter_mut().find(|other| other.config().me == to) {
+                            other.on_peer_message(0, from, incarnation, message);
+                        }
+                    }
+                    action => rest.push((from.0, action)),
+                }
+            }
+        }
+    }
+    rest
+}
+
+fn others(members: &[u8]) -> ReplicaSet {
+    members.iter().copied().map(ReplicaId).collect()
+}
+
+/// Commits op 1 at the leader `group[0]` and its followers.
+fn commit(group: &mut [Replica]) {
+    submit(&mut group[0], 0, 1, 1, &set("v"));
+    drain(&mut group[0]);
+    let payload = group[0].log().get(op(1)).unwrap().payload.clone();
+    group[1..].iter_mut().for_each(|replica| replica.on_logged(0, View(0), op(1), op(1), op(1), &payload));
+    group[0].on_quorum(0, op(1));
+}
+
+#[test]
+fn first_op_determines_cluster_id() {
+    let mut group: Vec<Replica> = (0..3).map(|me| Replica::new(0, config(me, 3)).unwrap()).collect();
+    exchange(&mut group);
+    assert!(group.iter_mut().all(|replica| cluster_id(replica) == 0));
+    commit(&mut group);
+    let ids: Vec<u64> = group.iter_mut().map(cluster_id).collect();
+    assert!(ids[0] != 0 && ids.iter().all(|number| *number == ids[0]), "{ids:?}");
+
+    let mut other = leading(3);
+    other.on_tick(5 * MS);
+    submit(&mut other, 5 * MS, 2, 1, &set("v"));
+    drain(&mut other);
+    other.on_quorum(5 * MS, op(1));
+    assert!(![0, ids[0]].contains(&cluster_id(&mut other)));
+}
+
+/// A follower that starts from a snapshot has not seen op 1. It repeats the request, which may be lost.
+#[test]
+fn follower_requests_missing_cluster_id() {
+    let mut follower = following(3);
+    let request = PeerMessage::Founding { number: 0, answers: 0, asks: true };
+    let fingerprint = PeerMessage::Fingerprint { op: op(0), fingerprint: 0, oldest: op(0) };
+    let asks = |follower: &mut Replica| {
+        follower.on_peer_message(0, id(0), incarnation_of(0), fingerprint.clone());
+        std::iter::from_fn(|| follower.next_action())
+            .any(|action| action == Action::Send { to: id(0), message: request.clone() })
+    };
+    assert!(asks(&mut follower) && asks(&mut follower));
+    follower.on_peer_message(
+        0,
+        id(2),
+        incarnation_of(2),
+        PeerMessage::Founding { number: 77, answers: 0, asks: false },
+    );
+    assert_eq!(cluster_id(&mut follower), 0, "it is not the leader");
+    follower.on_peer_message(
+        0,
+        id(0),
+        incarnation_of(0),
+        PeerMessage::Founding { number: 78, answers: 0, asks: false },
+    );
+    assert_eq!(cluster_id(&mut follower), 78);
+    assert!(!asks(&mut follower));
+}
+
+/// Two of three members were bootstrapped again. The third returns with its old directory, and has to stop.
+#[test]
+fn old_directory_does_not_stop_new_cluster() {
+    for durable in [true, false] {
+        let mut group: Vec<Replica> = (0..2).map(|me| Replica::new(0, config(me, 3)).unwrap()).collect();
+        exchange(&mut group);
+        group[0].on_tick(1000 * MS);
+        exchange(&mut group);
+        commit(&mut group);
+        group.push(from_old_cluster(2, durable));
+        let mut actions = exchange(&mut group);
+        group[2].on_tick(100 * MS);
+        actions.extend(exchange(&mut group));
+        assert!(group[0].is_leading() && group[1].is_normal(), "{actions:?}");
+        let stops = (2, Action::Fatal(Fatal::OtherFounding { members: others(&[0, 1]) }));
+        assert_eq!(actions.contains(&stops), durable, "an in-memory log may be the last copy: {actions:?}");
+        let warns = |by| actions.contains(&(by, Action::Warn(Warning::OtherFounding { member: id(2) })));
+        assert!(durable || warns(0) && warns(1), "{actions:?}");
+    }
+}
+
+/// The new bootstrap may be a mistake, so a member with state keeps an empty group from serving (D6).
+#[test]
+fn member_with_state_rejects_new_bootstrap() {
+    let mut group = vec![Replica::new(0, config(0, 3)).unwrap(), from_old_cluster(2, true)];
+    let actions = exchange(&mut group);
+    assert!(
+        actions
+            .iter()
+            .any(|(by, action)| *by == 0 && matches!(action, Action::Fatal(Fatal::TurnedAway { .. }))),
+        "{actions:?}"
+    );
+    assert_ne!(group[1].role(), RoleName::Stopped);
+}
+
+/// A new member may admit one of the old cluster before it learns its own cluster ID.
+#[test]
+fn foreign_peer_is_dropped_once_cluster_id_is_known() {
+    let mut new = Replica::new(0, config(1, 5)).unwrap();
+    introduce(&mut new, 0, 4);
+    new.on_peer_message(
+        0,
+        id(4),
+        incarnation_of(4),
+        PeerMessage::Founding { number: 77, answers: 0, asks: false },
+    );
+    introduce(&mut new, 0, 0);
+    drain(&mut new);
+    new.on_peer_message(
+        0,
+        id(0),
+        incarnation_of(0),
+        PeerMessage::Founding { number: 78, answers: 0, asks: false },
+    );
+    assert_eq!(cluster_id(&mut new), 78);
+    let forgets = [
+        Action::SaveMember { peer: id(4), born: 0 },
+        Action::ExpectIncarnation { peer: id(4), incarnation: 0 },
+        Action::Warn(Warning::OtherFounding { member: id(4) }),
+    ];
+    assert_eq!(drain(&mut new), forgets);
+}
+
+/// Release 0.1.0 does not understand the query.
+#[test]
+fn unanswered_cluster_id_query_is_waived() {
+    let mut leader = Replica::new(0, config(0, 5)).unwrap();
+    introduce(&mut leader, 0, 1);
+    introduce(&mut leader, 0, 2);
+    leader.on_tick(1000 * MS);
+    commit(std::slice::from_mut(&mut leader));
+    let welcome =
+        PeerMessage::Welcome { config_hash: HASH, incarnation: incarnation_of(0), born: incarnation_of(3) };
+    let queries = (0..).take_while(|_| {
+        leader.on_peer_message(1000 * MS, id(3), incarnation_of(3), welcome.clone());
+        leader.peers[id(3)].incarnation().is_none()
+    });
+    assert_eq!(queries.count(), 8);
+}
+
+/// The voters in this replica's own log may have been demoted since.
+#[test]
+fn only_foreign_majority_stops_replica_after_voter_change() {
+    for (members, foreign_members) in
+        [(5, [(3, false), (4, false), (0, true)]), (4, [(3, false), (0, false), (2, true)])]
+    {
+        let mut meta = ReplicaMeta::default();
+        meta.record_incarnation(0, old_incarnation(1));
+        meta.set_cluster_id(77);
+        meta.set_voters(Voters::new(op(9), others(&[1, 3])));
+        let met = (0..members).map(|member| if member == 1 { 0 } else { old_incarnation(member) }).collect();
+        let config = ReplicaConfig {
+            born: old_incarnation(1),
+            met,
+            past: meta,
+            durable: true,
+            ..config(1, members.into())
+        };
+        let (view, last_normal_view) = (CHANGEABLE, CHANGEABLE);
+        let stored = StoredState::Log { view, last_normal_view, snapshot: None, log: Vec::new() };
+        let mut replica = Replica::start(0, config, stored).unwrap();
+        for (foreign, stops) in foreign_members {
+            deliver(&mut replica, 0, foreign, PeerMessage::Founding { number: 5, answers: 0, asks: false });
+            hello(&mut replica, 0, foreign);
+            let actions = drain(&mut replica);
+            let warning = Action::Warn(Warning::OtherFounding { member: id(foreign) });
+            assert_eq!(actions.contains(&warning), !stops, "{foreign}: {actions:?}");
+            assert_eq!(replica.role() == RoleName::Stopped, stops);
+        }
+    }
+}
+
+/// Without D14, members that hold ops 1 to 9 follow a leader that is about to order op 1.
+#[test]
+fn restored_member_rejects_leader_without_backup() {
+    use crate::core::plant::{Plant, Plants};
+
+    for (plants, follows) in [(Plants::NONE, false), (Plant::R1.into(), true)] {
+        let restored = |me| {
+            let mut config = ReplicaConfig { plants, ..config(me, 3) };
+            config.past.mark_restored();
+            config.past.set_cluster_id(77);
+            let loaded = Some((service::Service::new(8), op(9)));
+            Replica::start_loaded(0, config, StoredState::Nothing, Default::default(), loaded).unwrap()
+        };
+        let mut group = [Replica::new(0, config(0, 3)).unwrap(), restored(1), restored(2)];
+        exchange(&mut group);
+        group.iter_mut().for_each(|replica| replica.on_tick(100 * MS));
+        exchange(&mut group);
+        assert_eq!(group[1].is_normal(), follows);
+        assert_eq!(group[0].role(), if follows { RoleName::Leader } else { RoleName::Stopped });
+    }
+}

@@ -1,0 +1,393 @@
+//! Tests of bootstrap and of the legacy handshake.
+
+use super::*;
+use crate::wire::peer::ViewStart;
+
+fn send(to: u8, message: PeerMessage) -> Action {
+    Action::Send { to: id(to), message }
+}
+
+fn hello_from(me: u8, to: u8) -> Action {
+    send(to, PeerMessage::Hello { config_hash: HASH, born: incarnation_of(me) })
+}
+
+fn welcome_from(me: u8, to: u8) -> Action {
+    send(
+        to,
+        PeerMessage::Welcome { config_hash: HASH, incarnation: incarnation_of(to), born: incarnation_of(me) },
+    )
+}
+
+/// D6: the storage ID is stored before the peer counts.
+fn save_member(peer: u8) -> Action {
+    Action::SaveMember { peer: id(peer), born: incarnation_of(peer) }
+}
+
+fn expect(peer: u8) -> Action {
+    Action::ExpectIncarnation { peer: id(peer), incarnation: incarnation_of(peer) }
+}
+
+fn open(role: GateRole) -> Action {
+    Action::OpenGate { role, view: View(0), leader: id(0), last_op: op(0), commit: op(0) }
+}
+
+/// D3: the views are stored before the gate opens.
+fn save_state() -> Action {
+    Action::SaveState { view: View(0), last_normal_view: View(0) }
+}
+
+fn refused(replica: &mut Replica, by: u8, reason: Refusal) -> Vec<Action> {
+    let me = replica.config().incarnation;
+    replica.on_peer_message(0, id(by), incarnation_of(by), PeerMessage::Refused { incarnation: me, reason });
+    drain(replica)
+}
+
+fn fatal(actions: &[Action]) -> String {
+    let [Action::Fatal(fatal)] = actions else { panic!("{actions:?}") };
+    fatal.to_string()
+}
+
+fn welcomed(replica: &mut Replica, now: u64, by: u8) {
+    welcomed_by(replica, now, by, incarnation_of(by));
+}
+
+#[test]
+fn leader_opens_once_all_voters_are_admitted() {
+    let mut replica = Replica::new(0, config(0, 3)).unwrap();
+    assert_eq!(drain(&mut replica), [hello_from(0, 1), hello_from(0, 2)]);
+    welcomed(&mut replica, 0, 2);
+    assert_eq!(drain(&mut replica), [save_member(2), expect(2)]);
+    assert!(!replica.is_leading(), "a quorum, but the third may be on its way");
+    hello(&mut replica, 0, 1);
+    assert_eq!(drain(&mut replica), [welcome_from(0, 1), hello_from(0, 1)], "it may have missed the first");
+    assert!(!replica.is_leading(), "a Hello may be a replay");
+    welcomed(&mut replica, 0, 1);
+    assert_eq!(drain(&mut replica), [save_member(1), expect(1), save_state(), open(GateRole::Lead)]);
+}
+
+#[test]
+fn leader_opens_without_dead_minority() {
+    let config = ReplicaConfig { begins_with_all: false, ..config(0, 5) };
+    let mut replica = Replica::new(0, config).unwrap();
+    welcomed(&mut replica, 0, 1);
+    replica.on_tick(10_000 * MS);
+    assert!(!replica.is_leading(), "two of five");
+    welcomed(&mut replica, 10_000 * MS, 2);
+    drain(&mut replica);
+    replica.on_tick(10_199 * MS);
+    assert!(!replica.is_leading());
+    replica.on_tick(10_200 * MS);
+    assert!(drain(&mut replica).contains(&open(GateRole::Lead)));
+    // A member that comes later is added.
+    hello(&mut replica, 10_300 * MS, 4);
+    assert_eq!(drain(&mut replica), [welcome_from(0, 4), hello_from(0, 4)]);
+    welcomed(&mut replica, 10_300 * MS, 4);
+    assert_eq!(drain(&mut replica), [save_member(4), expect(4)]);
+}
+
+#[test]
+fn follower_opens_after_leaders_welcome() {
+    let mut replica = Replica::new(0, config(1, 3)).unwrap();
+    drain(&mut replica);
+    welcomed(&mut replica, 0, 2);
+    assert_eq!(drain(&mut replica), [save_member(2), expect(2)]);
+    hello(&mut replica, 0, 0);
+    assert_eq!(drain(&mut replica), [welcome_from(1, 0), hello_from(1, 0)]);
+    welcomed(&mut replica, 0, 0);
+    assert_eq!(drain(&mut replica), [save_member(0), expect(0), save_state(), open(GateRole::Follow)]);
+}
+
+#[test]
+fn hello_backs_off_until_welcomed() {
+    let mut replica = Replica::new(0, config(1, 3)).unwrap();
+    drain(&mut replica);
+    let welcome =
+        PeerMessage::Welcome { config_hash: HASH, incarnation: incarnation_of(1), born: incarnation_of(0) };
+    replica.on_peer_message(0, id(2), incarnation_of(2), welcome.clone());
+    drain(&mut replica);
+    let mut at = 0;
+    for wait in [20, 40, 80, 160, 320, 640, 1000] {
+        at += wait * MS;
+        assert_eq!(replica.next_deadline(), Some(at));
+        replica.on_tick(at);
+        assert_eq!(drain(&mut replica), [hello_from(1, 0)]);
+    }
+    replica.on_peer_message(at, id(0), incarnation_of(0), welcome);
+    drain(&mut replica);
+    let silence = at + replica.config().leader_timeout_ns;
+    assert_eq!(replica.next_deadline(), Some(silence));
+}
+
+#[test]
+fn ignores_responses_to_earlier_incarnation() {
+    let mut replica = Replica::new(0, config(1, 3)).unwrap();
+    drain(&mut replica);
+    let welcome = PeerMessage::Welcome {
+        config_hash: HASH,
+        incarnation: incarnation_of(1) - 1,
+        born: incarnation_of(0),
+    };
+    replica.on_peer_message(0, id(0), incarnation_of(0), welcome);
+    let reason = Refusal::Restarted { known: 3 };
+    let refused = PeerMessage::Refused { incarnation: incarnation_of(1) - 1, reason };
+    replica.on_peer_message(0, id(0), incarnation_of(0), refused);
+    assert_eq!(drain(&mut replica), []);
+}
+
+#[test]
+fn wiped_follower_is_rejected_and_stops() {
+    let mut leader = leading(3);
+    let (old, new) = (incarnation_of(1), incarnation_of(1) + 5);
+    report_no_cluster_id(&mut leader, 0, 1, new);
+    leader.on_peer_message(0, id(1), new, PeerMessage::Hello { config_hash: HASH, born: new });
+    let warning = Warning::PeerRestarted { peer: id(1), known: old, now: new };
+    let reason = Refusal::Restarted { known: old };
+    let refusal = PeerMessage::Refused { incarnation: new, reason };
+    assert_eq!(drain(&mut leader), [Action::Warn(warning), send(1, refusal.clone())]);
+
+    let mut restarted = Replica::new(0, ReplicaConfig { incarnation: new, ..config(1, 3) }).unwrap();
+    drain(&mut restarted);
+    restarted.on_peer_message(0, id(0), incarnation_of(0), refusal);
+    let text = fatal(&drain(&mut restarted));
+    assert!(
+        text.contains("rejected by replica 0") && text.contains("data directory has no record"),
+        "{text}"
+    );
+}
+
+/// The leader admitted the follower, because it never saw the lost directory.
+#[test]
+fn wiped_follower_stops_after_opening() {
+    let mut restarted = following(3);
+    fatal(&refused(&mut restarted, 0, Refusal::Restarted { known: 1 }));
+}
+
+#[test]
+fn wiped_leader_is_rejected_and_stops() {
+    let mut follower = following(3);
+    let new = incarnation_of(0) + 5;
+    follower.on_peer_message(0, id(0), new, PeerMessage::Hello { config_hash: HASH, born: new });
+    let reason = Refusal::Restarted { known: incarnation_of(0) };
+    let refusal = send(0, PeerMessage::Refused { incarnation: new, reason });
+    assert_eq!(drain(&mut follower)[1..], [refusal]);
+
+    // It stops whether it is still waiting for a quorum or has found one that did not know it (L11).
+    let mut forming = Replica::new(0, config(0, 3)).unwrap();
+    drain(&mut forming);
+    fatal(&refused(&mut forming, 2, reason));
+    fatal(&refused(&mut leading(3), 2, reason));
+}
+
+/// D6: the lost directory may have made promises to other members, which this replica cannot know.
+#[test]
+fn wiped_member_is_rejected_by_non_leaders() {
+    let incarnation = incarnation_of(2) + 1;
+    let hello_again = PeerMessage::Hello { config_hash: HASH, born: incarnation };
+    let mut forming = Replica::new(0, config(1, 3)).unwrap();
+    welcomed(&mut forming, 0, 2);
+    let mut follower = following(3);
+    welcomed(&mut follower, 0, 2);
+    for replica in [&mut forming, &mut follower] {
+        drain(replica);
+        replica.on_peer_message(0, id(2), incarnation, hello_again.clone());
+        let actions = drain(replica);
+        let reason = Refusal::Restarted { known: incarnation_of(2) };
+        let refused = send(2, PeerMessage::Refused { incarnation, reason });
+        assert_eq!(actions.last(), Some(&refused));
+    }
+}
+
+/// After a rejection and a restart, the directory has a state file but still lacks the lost state.
+#[test]
+fn wiped_member_stays_rejected_after_restarts() {
+    let mut leader = leading(3);
+    let storage_id = incarnation_of(2) + 1;
+    for incarnation in [storage_id, storage_id + 1, storage_id + 2] {
+        let config = ReplicaConfig { incarnation, born: storage_id, ..config(2, 3) };
+        let mut restarted = Replica::start(0, config, StoredState::Nothing).unwrap();
+        let hello = drain(&mut restarted).into_iter().find_map(|action| match action {
+            Action::Send { to, message } if to == id(0) => Some(message),
+            _ => None,
+        });
+        report_no_cluster_id(&mut leader, 0, 2, incarnation);
+        leader.on_peer_message(0, id(2), incarnation, hello.unwrap());
+        let reason = Refusal::Restarted { known: incarnation_of(2) };
+        let refused = send(2, PeerMessage::Refused { incarnation, reason });
+        assert_eq!(drain(&mut leader).last(), Some(&refused));
+    }
+}
+
+/// A directory created while the clock is behind has a lower storage ID, and must be rejected too.
+#[test]
+fn wiped_member_is_rejected_despite_clock_rollback() {
+    let mut replica = Replica::new(0, config(1, 3)).unwrap();
+    welcomed(&mut replica, 0, 2);
+    drain(&mut replica);
+    let storage_id = incarnation_of(2) - 50;
+    for incarnation in [storage_id, incarnation_of(2) + 1, incarnation_of(2) + 2] {
+        replica.on_peer_message(
+            0,
+            id(2),
+            incarnation,
+            PeerMessage::Hello { config_hash: HASH, born: storage_id },
+        );
+        let actions = drain(&mut replica);
+        let is_refusal = |a: &Action| matches!(a, Action::Send { message: PeerMessage::Refused { .. }, .. });
+        assert!(actions.iter().any(is_refusal), "incarnation {incarnation}: {actions:?}");
+    }
+}
+
+#[test]
+fn storage_ids_survive_restart() {
+    let met = vec![incarnation_of(0), 0, incarnation_of(2)];
+    let restart_config =
+        ReplicaConfig { incarnation: incarnation_of(1) + 1, born: incarnation_of(1), met, ..config(1, 3) };
+    let memory = StoredState::View { view: View(4), last_normal_view: View(4) };
+    let mut replica = Replica::start(0, restart_config, memory).unwrap();
+    drain(&mut replica);
+    let storage_id = incarnation_of(2) + 7;
+    replica.on_peer_message(0, id(2), storage_id, PeerMessage::Hello { config_hash: HASH, born: storage_id });
+    let reason = Refusal::Restarted { known: incarnation_of(2) };
+    let refused = send(2, PeerMessage::Refused { incarnation: storage_id, reason });
+    assert_eq!(drain(&mut replica).last(), Some(&refused));
+    // A peer that kept its directory is admitted, and its storage ID is not stored again.
+    welcomed(&mut replica, 0, 0);
+    assert_eq!(drain(&mut replica)[0], expect(0));
+}
+
+#[test]
+fn rejection_by_any_voter_is_fatal() {
+    for by in [0, 2] {
+        fatal(&refused(&mut following(3), by, Refusal::Restarted { known: 1 }));
+    }
+}
+
+/// An incarnation that never joined a view has made no promises.
+#[test]
+fn aborted_first_start_can_be_repeated() {
+    let restart_config =
+        ReplicaConfig { incarnation: incarnation_of(2) + 1, born: incarnation_of(2), ..config(2, 3) };
+    let mut second = Replica::start(0, restart_config, StoredState::Nothing).unwrap();
+    assert_eq!(second.status().role, RoleName::Forming);
+    let actions = drain(&mut second);
+    let Some(Action::Send { message, .. }) = actions.first() else { panic!("{actions:?}") };
+
+    let mut leader = leading(3);
+    let incarnation = incarnation_of(2) + 1;
+    rejoin(&mut leader, 0, 2, incarnation);
+    drain(&mut leader);
+    leader.on_peer_message(0, id(2), incarnation, message.clone());
+    let welcome = PeerMessage::Welcome { config_hash: HASH, incarnation, born: incarnation_of(0) };
+    assert_eq!(drain(&mut leader), [send(2, welcome)]);
+    // A late Hello does not revive the old incarnation.
+    hello(&mut leader, 0, 2);
+    assert!(matches!(drain(&mut leader)[..], [Action::Send { message: PeerMessage::Refused { .. }, .. }]));
+}
+
+#[test]
+fn config_mismatch_is_rejected_with_both_hashes() {
+    let mut leader = leading(3);
+    let hello = PeerMessage::Hello { config_hash: 0xbad, born: incarnation_of(1) };
+    for warnings in [1, 0] {
+        leader.on_peer_message(0, id(1), incarnation_of(1), hello.clone());
+        let actions = drain(&mut leader);
+        assert_eq!(actions.len(), warnings + 1, "a warning once, an answer always");
+        let reason = Refusal::ConfigMismatch { theirs: HASH, yours: 0xbad };
+        let refused = PeerMessage::Refused { incarnation: incarnation_of(1), reason };
+        assert_eq!(actions[warnings], send(1, refused));
+    }
+}
+
+#[test]
+fn config_mismatch_is_fatal_without_leader_or_quorum() {
+    let reason = Refusal::ConfigMismatch { theirs: 0xbad, yours: HASH };
+
+    let mut follower = Replica::new(0, config(1, 5)).unwrap();
+    drain(&mut follower);
+    assert!(matches!(refused(&mut follower, 2, reason)[..], [Action::Warn(Warning::TurnedAway { .. })]));
+    assert!(refused(&mut follower, 2, reason).is_empty(), "once is enough");
+    let text = fatal(&refused(&mut follower, 0, reason));
+    assert!(text.contains("0x0000000000000bad") && text.contains("0x0000000000c0ffee"), "{text}");
+
+    // A leader can do without some of its followers, but not without a quorum.
+    let mut leader = Replica::new(0, config(0, 5)).unwrap();
+    drain(&mut leader);
+    for by in [1, 2] {
+        assert!(matches!(refused(&mut leader, by, reason)[..], [Action::Warn(_)]));
+    }
+    fatal(&refused(&mut leader, 3, reason));
+
+    // A misconfigured member cannot stop a running group.
+    let mut leader = leading(3);
+    for by in [1, 2] {
+        assert!(matches!(refused(&mut leader, by, reason)[..], [Action::Warn(_)]));
+    }
+    assert!(leader.is_leading());
+}
+
+#[test]
+fn requests_during_bootstrap_get_try_again() {
+    let mut replica = Replica::new(0, config(0, 3)).unwrap();
+    drain(&mut replica);
+    submit(&mut replica, 0, 1, 1, &get());
+    assert_eq!(replies(&drain(&mut replica)), [(1, ReplyStatus::TryAgain, vec![])]);
+}
+
+/// A quorum that lost its directories looks like a new group, as do the survivors of an incomplete bootstrap.
+#[test]
+fn bootstrap_waits_for_all_voters_unless_group_exists() {
+    let waits = |replica: &mut Replica| {
+        let mut warned = 0;
+        for now in (0..20_000).step_by(10) {
+            replica.on_tick(now * MS);
+            for action in drain(replica) {
+                warned += usize::from(
+                    matches!(action, Action::Warn(Warning::Missing { members }) if members.mask() == 0b100),
+                );
+                assert!(
+                    !matches!(action, Action::Freeze | Action::OpenGate { role: GateRole::Lead, .. }),
+                    "{action:?}"
+                );
+            }
+        }
+        assert_eq!(warned, 1, "once");
+    };
+    let strict = |me| ReplicaConfig { begins_with_all: true, ..config(me, 3) };
+    let mut leader = Replica::new(0, strict(0)).unwrap();
+    welcomed(&mut leader, 0, 1);
+    waits(&mut leader);
+    welcomed(&mut leader, 20_000 * MS, 2);
+    assert!(leader.is_leading());
+
+    let mut follower = Replica::new(0, strict(1)).unwrap();
+    welcomed(&mut follower, 0, 0);
+    waits(&mut follower);
+    assert_eq!(follower.role(), RoleName::Forming, "or a restart would assume that the group exists");
+    // A query does not prove that the group exists, but a StartView does.
+    deliver(&mut follower, 20_000 * MS, 0, PeerMessage::AskStartView { view: View(0) });
+    follower.on_tick(20_000 * MS);
+    assert_eq!(follower.role(), RoleName::Forming);
+    let start = ViewStart { origin: View(0), length: op(0), last_op: op(0), commit: op(0) };
+    deliver(&mut follower, 20_000 * MS, 0, PeerMessage::StartView { view: View(0), start });
+    follower.on_tick(20_000 * MS);
+    assert_eq!(follower.role(), RoleName::Follower);
+
+    // The operator allows a start without the missing member.
+    let config = ReplicaConfig { begins_with_all: false, ..config(0, 3) };
+    let mut leader = Replica::new(0, config).unwrap();
+    welcomed(&mut leader, 0, 1);
+    leader.on_tick(1000 * MS);
+    assert!(leader.is_leading());
+}
+
+/// Another process was started from a copy of this replica's directory.
+#[test]
+fn superseded_process_reports_duplicate_id() {
+    let mut replica = following(3);
+    let error = fatal(&refused(&mut replica, 0, Refusal::Restarted { known: incarnation_of(1) + 7 }));
+    assert!(error.contains("duplicate replica ID"), "{error}");
+    let mut replica = Replica::new(0, config(1, 3)).unwrap();
+    drain(&mut replica);
+    let error = fatal(&refused(&mut replica, 0, Refusal::Restarted { known: incarnation_of(1) + 7 }));
+    assert!(error.contains("its data directory has no record"), "{error}");
+}

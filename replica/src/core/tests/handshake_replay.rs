@@ -1,0 +1,186 @@
+//! Tests of handshake messages replayed from earlier incarnations or clusters. They must not admit or stop a
+//! member, and must be cheap to handle.
+
+use super::*;
+use crate::wire::peer::ViewStart;
+
+/// A later incarnation than the one that [`config`] assigns.
+const INCARNATION: u32 = 900;
+
+fn replay_hello(replica: &mut Replica, now: u64, from: u8, incarnation: u32, storage_id: u32) -> Vec<Action> {
+    let hello = PeerMessage::Hello { config_hash: HASH, born: storage_id };
+    replica.on_old_message(now, id(from), incarnation, hello);
+    drain(replica)
+}
+
+/// Counts the sent messages by kind: Hello, Welcome, Refused, others.
+fn kinds(actions: &[Action]) -> [usize; 4] {
+    let mut kinds = [0; 4];
+    for action in actions {
+        let Action::Send { message, .. } = action else { continue };
+        let kind = match message {
+            PeerMessage::Hello { .. } => 0,
+            PeerMessage::Welcome { .. } => 1,
+            PeerMessage::Refused { .. } => 2,
+            _ => 3,
+        };
+        kinds[kind] += 1;
+    }
+    kinds
+}
+
+fn admits_peer(actions: &[Action]) -> bool {
+    actions
+        .iter()
+        .any(|action| matches!(action, Action::ExpectIncarnation { .. } | Action::SaveMember { .. }))
+}
+
+/// Restarts replica 2 of three in mode `disk`, in a view that replica 1 led.
+fn restarted(met: Vec<u32>) -> Replica {
+    let config = ReplicaConfig {
+        incarnation: INCARNATION,
+        born: incarnation_of(2),
+        met,
+        durable: true,
+        ..config(2, 3)
+    };
+    let stored =
+        StoredState::Log { view: View(1), last_normal_view: View(1), snapshot: None, log: Vec::new() };
+    let mut replica = Replica::start(0, config, stored).unwrap();
+    drain(&mut replica);
+    replica
+}
+
+/// The leader died while this replica was down, and its old messages are replayed.
+#[test]
+fn replay_does_not_revive_dead_leader() {
+    let mut replica = restarted(vec![incarnation_of(0), incarnation_of(1), 0]);
+    let start = ViewStart { origin: View(0), length: op(0), last_op: op(0), commit: op(0) };
+    let start_view = PeerMessage::StartView { view: View(1), start };
+    let earlier =
+        PeerMessage::Welcome { config_hash: HASH, incarnation: INCARNATION - 1, born: incarnation_of(1) };
+    for now in (0..2000).step_by(10) {
+        let actions = replay_hello(&mut replica, now * MS, 1, incarnation_of(1), incarnation_of(1));
+        assert!(!admits_peer(&actions), "{actions:?}");
+        for message in [&earlier, &start_view] {
+            // After a restart, the endpoint does not recognise these as replays.
+            replica.on_member_heard(now * MS, id(1), incarnation_of(1));
+            replica.on_peer_message(now * MS, id(1), incarnation_of(1), message.clone());
+        }
+        replica.on_tick(now * MS);
+        let actions = drain(&mut replica);
+        assert!(!admits_peer(&actions), "{actions:?}");
+        assert_eq!(replica.status().role, RoleName::ViewChange);
+    }
+    // Once replica 0 returns, the two move to the next view.
+    introduce(&mut replica, 2000 * MS, 0);
+    replica.on_peer_message(
+        2000 * MS,
+        id(0),
+        incarnation_of(0),
+        PeerMessage::StartViewChange { view: View(1) },
+    );
+    (2000..3000).step_by(10).for_each(|now| replica.on_tick(now * MS));
+    assert!(replica.view() > View(1));
+}
+
+/// The group was bootstrapped again with the same key and new directories.
+#[test]
+fn hello_from_earlier_cluster_stops_no_member() {
+    // The clocks may have advanced or been set back in between.
+    for old in [incarnation_of(0) - 50, incarnation_of(0) + 50] {
+        let mut replica = Replica::new(0, config(1, 3)).unwrap();
+        drain(&mut replica);
+        let actions = replay_hello(&mut replica, 0, 0, old, old);
+        assert!(!admits_peer(&actions), "{actions:?}");
+        assert_eq!(replica.status().role, RoleName::Forming, "the old cluster's leader is not followed");
+        hello(&mut replica, 0, 0);
+        assert_eq!(kinds(&drain(&mut replica))[1..3], [1, 0], "the present leader is welcome");
+        welcomed_by(&mut replica, 0, 0, incarnation_of(0));
+        assert!(admits_peer(&drain(&mut replica)));
+        assert_eq!(replica.status().role, RoleName::Follower);
+        // The refusal names the old incarnation, so the current leader ignores it.
+        for action in replay_hello(&mut replica, 0, 0, old, old) {
+            let Action::Send { message: PeerMessage::Refused { incarnation, reason }, .. } = action else {
+                assert!(matches!(action, Action::Warn(_)), "{action:?}");
+                continue;
+            };
+            let mut leader = leading(3);
+            leader.on_peer_message(0, id(1), incarnation_of(1), PeerMessage::Refused { incarnation, reason });
+            assert_eq!(drain(&mut leader), []);
+        }
+    }
+}
+
+/// Each new incarnation triggers one Hello. Only the timer sends more.
+#[test]
+fn repeated_hello_gets_only_welcome() {
+    let mut replica = following(3);
+    let new_incarnation = incarnation_of(2) + 1;
+    assert_eq!(kinds(&replay_hello(&mut replica, 0, 2, new_incarnation, incarnation_of(2))), [1, 1, 0, 0]);
+    for now in 0..100 {
+        // Alternating with an earlier incarnation triggers no further Hello.
+        for incarnation in [new_incarnation - 1, new_incarnation] {
+            assert_eq!(
+                kinds(&replay_hello(&mut replica, now, 2, incarnation, incarnation_of(2))),
+                [0, 1, 0, 0]
+            );
+        }
+    }
+    replica.on_tick(replica.config().hello_ns);
+    assert_eq!(kinds(&drain(&mut replica))[0], 1, "its first may have been lost");
+}
+
+/// A Hello from the leader's new incarnation may be a replay, so only its Welcome ends the view (L11).
+#[test]
+fn restarted_leader_ends_view_once_admitted() {
+    let mut replica = following(3);
+    let new_incarnation = incarnation_of(0) + 1;
+    let actions = replay_hello(&mut replica, 0, 0, new_incarnation, incarnation_of(0));
+    assert_eq!(kinds(&actions), [1, 0, 0, 1], "a rollback query and a Hello");
+    assert!(!actions.contains(&Action::Freeze));
+    // The admitted incarnation counts until the new one responds.
+    welcomed_by(&mut replica, 0, 0, incarnation_of(0));
+    assert_eq!(drain(&mut replica), []);
+    for hello_at in [20, 60, 140] {
+        replica.on_tick(hello_at * MS);
+        assert_eq!(kinds(&drain(&mut replica))[0], 1, "replica 2 is asked until it answers");
+    }
+    rejoin(&mut replica, 0, 0, new_incarnation);
+    let actions = drain(&mut replica);
+    assert_eq!(
+        actions,
+        [Action::ExpectIncarnation { peer: id(0), incarnation: new_incarnation }, Action::Freeze]
+    );
+}
+
+/// A new peer ignored the earlier requests, and should not have to wait for their timers.
+#[test]
+fn pending_requests_follow_welcome() {
+    let mut voter = restarted(vec![incarnation_of(0), incarnation_of(1), 0]);
+    let assert_repeats = |replica: &mut Replica, message: PeerMessage| {
+        hello(replica, 0, 1);
+        let actions = drain(replica);
+        let index =
+            actions.iter().position(|action| *action == Action::Send { to: id(1), message: message.clone() });
+        assert!(index.is_some_and(|at| at > 0), "{message:?}: {actions:?}");
+        hello(replica, 0, 1);
+        assert_eq!(kinds(&drain(replica)), [0, 1, 0, 0], "once");
+    };
+    assert_repeats(&mut voter, PeerMessage::StartViewChange { view: View(1) });
+    let stored = StoredState::View { view: View(0), last_normal_view: View(0) };
+    let start = |recover_at_ns| {
+        let config = ReplicaConfig { incarnation: INCARNATION, recover_at_ns, ..config(2, 3) };
+        let mut replica = Replica::start(0, config, stored.clone()).unwrap();
+        drain(&mut replica);
+        replica
+    };
+    assert_repeats(
+        &mut start(0),
+        PeerMessage::Recovery { nonce: u64::from(INCARNATION) << 32 | 1, view: View(0) },
+    );
+    // D4: programs of the previous incarnation may still acknowledge.
+    let mut early = start(MS);
+    hello(&mut early, 0, 1);
+    assert_eq!(kinds(&drain(&mut early)), [1, 1, 0, 0]);
+}

@@ -1,0 +1,132 @@
+//! Tests of learners, which replicate the log but affect no quorum.
+
+use super::*;
+use crate::wire::peer::ViewStart;
+
+/// Three voters and one learner.
+fn with_learner(me: u8) -> ReplicaConfig {
+    ReplicaConfig { observers: 1, ..config(me, 3) }
+}
+
+const LEARNER: u8 = 3;
+
+/// Returns the learner, following view 0.
+fn following_learner() -> Replica {
+    let mut replica = Replica::new(0, with_learner(LEARNER)).unwrap();
+    (0..3).for_each(|peer| introduce(&mut replica, 0, peer));
+    drain(&mut replica);
+    assert_eq!(replica.status().role, RoleName::Follower);
+    assert!(replica.status().observes);
+    replica
+}
+
+#[test]
+fn learner_counts_for_neither_bootstrap_nor_check_quorum() {
+    let mut leader = Replica::new(0, with_learner(0)).unwrap();
+    introduce(&mut leader, 0, LEARNER);
+    leader.on_tick(1000 * MS);
+    assert!(!leader.is_leading(), "one of three voters");
+    introduce(&mut leader, 1000 * MS, 1);
+    introduce(&mut leader, 1000 * MS, 2);
+    assert!(leader.is_leading(), "nobody else is waited for");
+    drain(&mut leader);
+    // Only the learner responds from now on.
+    for now in (1000..4000).step_by(10) {
+        leader.on_tick(now * MS);
+        welcomed_by(&mut leader, now * MS, LEARNER, incarnation_of(LEARNER));
+        leader.on_member_heard(now * MS, id(LEARNER), incarnation_of(LEARNER));
+        drain(&mut leader);
+    }
+    assert!(!leader.is_leading(), "a learner does not count for check-quorum");
+}
+
+#[test]
+fn learner_follows_without_joining_elections() {
+    let mut learner = following_learner();
+    for now in (0..10_000).step_by(10) {
+        learner.on_tick(now * MS);
+        for message in sent(&drain(&mut learner), 1) {
+            assert!(
+                !message.requires_voter()[0] || matches!(message, PeerMessage::Host { .. }),
+                "{message:?}"
+            );
+        }
+    }
+    let view = View(1);
+    deliver(&mut learner, 10_000 * MS, 2, PeerMessage::StartViewChange { view });
+    deliver(&mut learner, 10_000 * MS, 2, PeerMessage::Suspect { view: View(0) });
+    assert_eq!((learner.view(), learner.status().role), (View(0), RoleName::Follower));
+    let start = ViewStart { origin: View(0), length: op(0), last_op: op(0), commit: op(0) };
+    deliver(&mut learner, 10_000 * MS, 1, PeerMessage::StartView { view, start });
+    learner.on_frozen(10_000 * MS, 0);
+    drain(&mut learner);
+    assert_eq!((learner.view(), learner.status().role), (view, RoleName::Follower));
+}
+
+#[test]
+fn learner_cannot_start_view_change() {
+    let mut follower = Replica::new(0, with_learner(1)).unwrap();
+    [0, 2, LEARNER].into_iter().for_each(|peer| introduce(&mut follower, 0, peer));
+    drain(&mut follower);
+    let late = 2 * follower.ctx.config.leader_timeout_ns;
+    follower.on_tick(late);
+    for message in [
+        PeerMessage::Suspect { view: View(0) },
+        PeerMessage::StartViewChange { view: View(1) },
+        PeerMessage::Recovery { nonce: 1, view: View(9) },
+    ] {
+        assert!(!deliver(&mut follower, late, LEARNER, message).contains(&Action::Freeze));
+    }
+    let actions = deliver(&mut follower, late, 2, PeerMessage::Suspect { view: View(0) });
+    assert!(actions.contains(&Action::Freeze));
+}
+
+/// A learner has made no promises, so its directory may be lost, rolled back or replaced.
+#[test]
+fn wiped_learner_is_admitted() {
+    let mut leader = Replica::new(0, with_learner(0)).unwrap();
+    (1..=LEARNER).for_each(|peer| introduce(&mut leader, 0, peer));
+    drain(&mut leader);
+    let incarnation = incarnation_of(LEARNER) + 1;
+    let hello = PeerMessage::Hello { config_hash: HASH, born: incarnation };
+    leader.on_peer_message(0, id(LEARNER), incarnation, hello);
+    let actions = drain(&mut leader);
+    assert!(matches!(sent(&actions, LEARNER)[..], [PeerMessage::Welcome { .. }, ..]), "{actions:?}");
+}
+
+#[test]
+fn added_learner_is_admitted_in_every_role() {
+    // Members other than the initial voters take part only in reconfigurable views.
+    let late = View(CHANGEABLE.0 + 1);
+    let mut candidate = following(3);
+    candidate.on_peer_message(0, id(0), incarnation_of(0), PeerMessage::StartViewChange { view: late });
+    candidate.on_frozen(0, 0);
+    assert_eq!(candidate.status().role, RoleName::ViewChange);
+    let stored = StoredState::View { view: late, last_normal_view: late };
+    let recovering = Replica::start(0, config(2, 3), stored).unwrap();
+    for mut replica in
+        [Replica::new(0, config(0, 3)).unwrap(), leading(3), following(3), candidate, recovering]
+    {
+        let role = replica.status().role;
+        replica.add_member(0);
+        introduce(&mut replica, 0, LEARNER);
+        let admitted = Action::ExpectIncarnation { peer: id(LEARNER), incarnation: incarnation_of(LEARNER) };
+        assert!(drain(&mut replica).contains(&admitted), "{role:?}");
+        let (view, nonce) = (replica.view(), u64::from(incarnation_of(2)) << 32 | 1);
+        let vote = crate::wire::peer::Vote { last_normal_view: View(0), last_op: op(0), commit: op(0) };
+        for message in [
+            PeerMessage::Host { unix_ms: 1, state_bytes: 1 },
+            PeerMessage::Vow { ns: 1 },
+            PeerMessage::Suspect { view },
+            PeerMessage::StartViewChange { view },
+            PeerMessage::DoViewChange { view, vote },
+            PeerMessage::RecoveryResponse { nonce, view, start: None },
+            PeerMessage::NeedPrepares { view, have: op(0), upto: op(1) },
+        ] {
+            replica.on_member_heard(0, id(LEARNER), incarnation_of(LEARNER));
+            replica.on_peer_message(0, id(LEARNER), incarnation_of(LEARNER), message);
+        }
+        replica.on_tick(100 * MS);
+        assert_eq!(replica.status().role, role);
+    }
+}

@@ -1,0 +1,180 @@
+//! Tests of members with different path MTUs, jumbo frames and GSO support.
+
+use super::*;
+use crate::core::batcher::Batching;
+use crate::wire::message::PEER_MESSAGE_OVERHEAD;
+
+const SHORT: usize = 300;
+
+fn mtu_report(payload_bytes: usize) -> PeerMessage {
+    PeerMessage::Reach { payload_bytes: payload_bytes as u32 }
+}
+
+fn longest(actions: &[Action]) -> usize {
+    let length = |action: &Action| match action {
+        Action::Prepare { payload, .. } => Some(payload.len()),
+        _ => None,
+    };
+    actions.iter().filter_map(length).max().expect("something was prepared")
+}
+
+fn write(replica: &mut Replica, client: u64) -> Vec<Action> {
+    // The longest command that takes one op at the default MTU.
+    let value = "v".repeat(replica.config().part_bytes_max() - set("").len());
+    submit(replica, 0, client, 1, &set(&value));
+    drain(replica)
+}
+
+fn commit(replica: &mut Replica) {
+    replica.on_quorum(0, replica.log().last_op());
+    drain(replica);
+}
+
+#[test]
+fn batches_fit_smallest_path_mtu() {
+    let mut leader = leading(3);
+    let wide = write(&mut leader, 1);
+    assert_eq!((prepares(&wide), longest(&wide)), (vec![(1, 1)], 400 - PEER_MESSAGE_OVERHEAD));
+
+    leader.on_peer_message(0, id(2), incarnation_of(2), mtu_report(SHORT));
+    commit(&mut leader);
+    let short = write(&mut leader, 2);
+    assert_eq!(prepares(&short), [(2, 2), (3, 3)]);
+    assert!(longest(&short) <= SHORT - PEER_MESSAGE_OVERHEAD);
+
+    // The limit has a floor, or a command could need more ops than the window allows.
+    commit(&mut leader);
+    leader.on_peer_message(0, id(2), incarnation_of(2), mtu_report(0));
+    assert_eq!(prepares(&write(&mut leader, 3)).len(), 2);
+
+    commit(&mut leader);
+    leader.on_peer_message(0, id(2), incarnation_of(2), mtu_report(9000));
+    assert_eq!(longest(&write(&mut leader, 4)), longest(&wide));
+}
+
+#[test]
+fn path_mtu_change_is_broadcast() {
+    let mut leader = leading(3);
+    leader.set_path_payload_bytes(400);
+    assert_eq!(drain(&mut leader), [], "the default needs no report");
+    for bytes in [SHORT, 400] {
+        leader.set_path_payload_bytes(bytes);
+        let actions = drain(&mut leader);
+        assert_eq!(
+            (sent(&actions, 1), sent(&actions, 2)),
+            (vec![&mtu_report(bytes)], vec![&mtu_report(bytes)])
+        );
+        leader.set_path_payload_bytes(bytes);
+        assert_eq!(drain(&mut leader), []);
+        assert!(longest(&write(&mut leader, bytes as u64)) <= bytes);
+    }
+    // A later handshake carries the limit too.
+    hello(&mut leader, 0, 1);
+    assert!(sent(&drain(&mut leader), 1).contains(&&mtu_report(400)));
+}
+
+#[test]
+fn oversized_batch_is_replaced_by_snapshot() {
+    let mut leader = leading(3);
+    write(&mut leader, 1);
+    leader.on_peer_message(0, id(2), incarnation_of(2), mtu_report(SHORT));
+    let request = PeerMessage::NeedPrepares { view: View(0), have: op(0), upto: op(1) };
+    leader.on_peer_message(0, id(2), incarnation_of(2), request.clone());
+    assert!(matches!(drain(&mut leader)[..], [Action::Resend { .. }]), "no snapshot has the op yet");
+    commit(&mut leader);
+    leader.on_peer_message(2 * MS, id(2), incarnation_of(2), request.clone());
+    assert_eq!(sent(&drain(&mut leader), 2), [&PeerMessage::StateGone { view: View(0), oldest: op(2) }]);
+    leader.on_peer_message(2 * MS, id(1), incarnation_of(1), request);
+    assert!(matches!(drain(&mut leader)[..], [Action::Resend { .. }]), "replica 1 has the full MTU");
+}
+
+/// An earlier snapshot is useless if a batch after it exceeds the member's path MTU.
+#[test]
+fn snapshot_covers_oversized_batches() {
+    let mut leader = leading(3);
+    leader.on_peer_message(0, id(2), incarnation_of(2), mtu_report(SHORT));
+    write(&mut leader, 1);
+    commit(&mut leader);
+    let request = PeerMessage::GetSnapshot { op: op(0), offset: 0 };
+    let snapshot = |leader: &mut Replica| {
+        leader.on_peer_message(0, id(2), incarnation_of(2), request.clone());
+        let actions = drain(leader);
+        actions.into_iter().find_map(|action| match action {
+            Action::EncodeSnapshot(snapshot) => Some(snapshot.op),
+            _ => None,
+        })
+    };
+    let first = leader.log().last_op();
+    assert_eq!(snapshot(&mut leader), Some(first));
+    leader.on_snapshot(0, first, Bytes::from_static(b"state"));
+    assert_eq!(snapshot(&mut leader), None, "the snapshot is reused");
+    // The member briefly reports a larger MTU.
+    leader.on_peer_message(0, id(2), incarnation_of(2), mtu_report(400));
+    write(&mut leader, 2);
+    commit(&mut leader);
+    leader.on_peer_message(0, id(2), incarnation_of(2), mtu_report(SHORT));
+    assert_eq!(snapshot(&mut leader), Some(leader.log().last_op()));
+}
+
+/// Returns a leader of three whose configuration and network allow payloads of 1000 bytes.
+fn jumbo_leader() -> Replica {
+    let mut leader = leading_with(ReplicaConfig { jumbo_bytes_max: 1000, ..config(0, 3) });
+    leader.set_path_payload_bytes(8892);
+    assert_eq!(sent(&drain(&mut leader), 1), [&mtu_report(1000)]);
+    leader
+}
+
+#[test]
+fn jumbo_frames_need_all_members() {
+    let mut leader = jumbo_leader();
+    let room = |leader: &Replica| leader.batch_bytes_max() + PEER_MESSAGE_OVERHEAD;
+    deliver(&mut leader, 0, 1, mtu_report(2000));
+    assert_eq!(room(&leader), 400, "replica 2 has not reported, and may run 0.1.0");
+    deliver(&mut leader, 0, 2, mtu_report(900));
+    assert_eq!(room(&leader), 900);
+    submit(&mut leader, 0, 1, 1, &set(&"v".repeat(700)));
+    assert_eq!(prepares(&drain(&mut leader)), [(1, 1)], "the command fits one jumbo op");
+    rejoin(&mut leader, 0, 2, incarnation_of(2) + 1);
+    assert_eq!(room(&leader), 400, "a restart may change the configuration");
+
+    let mut plain = leading(3);
+    plain.set_path_payload_bytes(8892);
+    assert_eq!(drain(&mut plain), [], "a large MTU alone changes nothing");
+}
+
+#[test]
+fn jumbo_batch_is_resent_to_standard_mtu_member() {
+    let mut leader = jumbo_leader();
+    [1, 2].into_iter().for_each(|peer| drop(deliver(&mut leader, 0, peer, mtu_report(1000))));
+    submit(&mut leader, 0, 1, 1, &set(&"v".repeat(700)));
+    drain(&mut leader);
+    commit(&mut leader);
+    deliver(&mut leader, 0, 2, mtu_report(400));
+    let request = PeerMessage::NeedPrepares { view: View(0), have: op(0), upto: op(1) };
+    assert!(matches!(deliver(&mut leader, 0, 2, request)[..], [Action::Resend { .. }]), "no snapshot");
+}
+
+#[test]
+fn clients_and_snapshots_get_no_jumbo_frames() {
+    let mut leader = jumbo_leader();
+    [1, 2].into_iter().for_each(|peer| drop(deliver(&mut leader, 0, peer, mtu_report(1000))));
+    assert_eq!(
+        (leader.peers.client_payload_bytes(), leader.peers.chunk_bytes(id(1))),
+        (400, 400 - PEER_MESSAGE_OVERHEAD)
+    );
+}
+
+#[test]
+fn gso_needs_support_of_all_current_incarnations() {
+    let mut leader = leading(3);
+    deliver(&mut leader, 0, 1, PeerMessage::Trains);
+    leader.on_peer_message(0, id(2), incarnation_of(2) - 1, PeerMessage::Trains);
+    assert!(!leader.sends_gso(), "it may have gone back to an earlier release");
+    deliver(&mut leader, 0, 2, PeerMessage::Trains);
+    leader.on_old_message(0, id(2), incarnation_of(2) - 1, PeerMessage::Trains);
+    assert!(leader.sends_gso());
+
+    let mut single = leading_with(ReplicaConfig { batching: Batching::One, ..config(0, 2) });
+    deliver(&mut single, 0, 1, PeerMessage::Trains);
+    assert!(!single.sends_gso());
+}

@@ -1,0 +1,170 @@
+//! Tests of pre-vote and check-quorum.
+
+use super::*;
+
+#[test]
+fn pre_vote_needs_quorum() {
+    let mut replica = follower(1, 5);
+    let timeout = replica.config().leader_timeout_ns;
+    replica.on_tick(timeout);
+    let pre_vote = PeerMessage::Suspect { view: View(0) };
+    assert!(sent(&drain(&mut replica), 3).contains(&&pre_vote));
+    assert_eq!(deliver(&mut replica, timeout, 2, pre_vote.clone()), []);
+    assert_eq!(deliver(&mut replica, timeout, 2, pre_vote.clone()), [], "the same one again");
+    assert_eq!(deliver(&mut replica, timeout, 3, pre_vote.clone()), [Action::Freeze], "three of five");
+
+    // A follower that hears the leader does not join.
+    let mut replica = follower(1, 5);
+    replica.on_leader_heard(timeout - 1);
+    for peer in 2..5 {
+        assert_eq!(deliver(&mut replica, timeout, peer, pre_vote.clone()), []);
+    }
+}
+
+/// U9: a heartbeat that the kernel received during the freeze counts.
+#[test]
+fn heartbeat_during_freeze_cancels_view_change() {
+    let mut replica = follower(1, 3);
+    let timeout = replica.config().leader_timeout_ns;
+    replica.on_tick(timeout);
+    drain(&mut replica);
+    deliver(&mut replica, timeout, 2, PeerMessage::Suspect { view: View(0) });
+    replica.on_frozen(timeout, timeout - 1);
+    let actions = drain(&mut replica);
+    position(&actions, |action| {
+        matches!(action, Action::OpenGate { role: GateRole::Follow, view: View(0), .. })
+    });
+    assert_eq!(replica.status().role, RoleName::Follower);
+}
+
+/// The leader keeps hearing a follower, so only the missing acks show the problem.
+#[test]
+fn leader_without_acks_steps_down() {
+    let mut replica = leading(3);
+    submit(&mut replica, 0, 1, 1, &set("v"));
+    for now in (0..600).step_by(100) {
+        deliver(&mut replica, now * MS, 1, PeerMessage::Suspect { view: View(0) });
+        replica.on_tick(now * MS);
+    }
+    assert!(replica.is_leading());
+    replica.on_tick(600 * MS);
+    assert_eq!(drain(&mut replica).last(), Some(&Action::Freeze));
+}
+
+/// The followers respond, but their acks wait for their disks. Another leader would be no faster.
+#[test]
+fn slow_disks_extend_step_down_timeout() {
+    let leads_until = |suspected: bool| {
+        let mut replica = leading_with(ReplicaConfig { durable: true, ..config(0, 3) });
+        submit(&mut replica, 0, 1, 1, &set("v"));
+        replica.on_durable(0, op(1));
+        let welcome = PeerMessage::Welcome {
+            config_hash: HASH,
+            incarnation: incarnation_of(0),
+            born: incarnation_of(1),
+        };
+        let leads = |now: &u64| {
+            deliver(&mut replica, now * MS, 1, welcome.clone());
+            if suspected {
+                deliver(&mut replica, now * MS, 1, PeerMessage::Suspect { view: View(0) });
+            }
+            replica.on_tick(now * MS);
+            replica.is_leading()
+        };
+        (0..).step_by(100).take_while(leads).last()
+    };
+    assert_eq!(leads_until(false), Some(5900));
+    assert_eq!(leads_until(true), Some(500), "a follower suspects the leader");
+}
+
+/// Its heartbeats may reach all followers while it receives nothing.
+#[test]
+fn isolated_idle_leader_steps_down() {
+    let tick = |replica: &mut Replica, now: u64| {
+        replica.on_tick(now * MS);
+        let actions = drain(replica);
+        let hello =
+            actions.iter().any(|a| matches!(a, Action::Send { message: PeerMessage::Hello { .. }, .. }));
+        (hello, actions.contains(&Action::Freeze))
+    };
+    let mut replica = leading(3);
+    assert_eq!(tick(&mut replica, 299), (false, false));
+    assert_eq!(tick(&mut replica, 300), (true, false));
+    // One follower's response completes a quorum.
+    let welcome =
+        PeerMessage::Welcome { config_hash: HASH, incarnation: incarnation_of(0), born: incarnation_of(2) };
+    deliver(&mut replica, 301 * MS, 2, welcome);
+    assert_eq!(tick(&mut replica, 600), (false, false));
+    assert_eq!(tick(&mut replica, 700), (true, false));
+    assert_eq!(tick(&mut replica, 800), (true, false), "a datagram may be lost");
+    assert_eq!(tick(&mut replica, 900), (true, false));
+    assert_eq!(tick(&mut replica, 1000), (true, true));
+}
+
+/// U9: neither a replayed response nor a replayed repair request counts as a heartbeat.
+#[test]
+fn replays_do_not_satisfy_check_quorum() {
+    let mut replica = leading(3);
+    submit(&mut replica, 0, 1, 1, &set("v"));
+    let welcome =
+        PeerMessage::Welcome { config_hash: HASH, incarnation: incarnation_of(0), born: incarnation_of(1) };
+    let request = PeerMessage::NeedPrepares { view: View(0), have: op(0), upto: op(1) };
+    for now in (0..1500).step_by(50) {
+        replica.on_peer_message(now * MS, id(1), incarnation_of(1), welcome.clone());
+        replica.on_peer_message(now * MS, id(1), incarnation_of(1), request.clone());
+        replica.on_tick(now * MS);
+    }
+    assert!(drain(&mut replica).contains(&Action::Freeze));
+}
+
+/// Neither could start the next view alone, and the follower may need the leader's log.
+#[test]
+fn leader_of_two_does_not_step_down() {
+    let mut replica = leading(2);
+    submit(&mut replica, 0, 1, 1, &set("v"));
+    for now in (0..5000).step_by(100) {
+        replica.on_tick(now * MS);
+    }
+    assert!(replica.is_leading());
+}
+
+/// The quorum may depend on a follower that takes long to catch up.
+#[test]
+fn leader_stays_while_follower_catches_up() {
+    for request in [
+        PeerMessage::NeedPrepares { view: View(0), have: op(0), upto: op(1) },
+        PeerMessage::GetState { view: View(0), after: op(0), upto: op(1) },
+        PeerMessage::GetSnapshot { op: op(0), offset: 0 },
+    ] {
+        let mut replica = leading(3);
+        submit(&mut replica, 0, 1, 1, &set("v"));
+        for now in (0..3000).step_by(500) {
+            deliver(&mut replica, now * MS, 1, request.clone());
+            replica.on_tick(now * MS);
+        }
+        assert!(replica.is_leading(), "{request:?}");
+        replica.on_tick(3100 * MS);
+        assert_eq!(drain(&mut replica).last(), Some(&Action::Freeze), "{request:?}");
+    }
+}
+
+/// When the leader dies, some members have entered its view and some still wait for it. Together they are a quorum.
+#[test]
+fn start_view_change_counts_as_pre_vote() {
+    let mut entered = follower(1, 3);
+    let silent = entered.config().leader_timeout_ns + 1;
+    assert_eq!(deliver(&mut entered, 0, 2, start_view_change(0)), [], "the leader is heard");
+    entered.on_tick(silent);
+    assert!(!drain(&mut entered).contains(&Action::Freeze), "that pre-vote has expired");
+    assert_eq!(deliver(&mut entered, silent, 2, start_view_change(0)), [Action::Freeze]);
+}
+
+/// The old leader missed a view change, and returns after the new leader has failed.
+#[test]
+fn pre_vote_in_later_view_is_joined() {
+    let mut replica = leading(3);
+    let pre_vote = PeerMessage::Suspect { view: View(1) };
+    assert_eq!(deliver(&mut replica, 0, 2, pre_vote), [Action::Freeze]);
+    replica.on_frozen(0, 0);
+    assert!(sent(&drain(&mut replica), 2).contains(&&start_view_change(1)));
+}

@@ -1,0 +1,282 @@
+//! Tests of replay protection (U9). A replayed message must not extend a timeout, end a view or get a response.
+
+use super::*;
+use crate::wire::peer::{ViewStart, Vote};
+
+fn fresh(replica: &mut Replica, now: u64, peer: u8, message: &PeerMessage) -> Vec<Action> {
+    replica.on_member_heard(now, id(peer), incarnation_of(peer));
+    replica.on_peer_message(now, id(peer), incarnation_of(peer), message.clone());
+    drain(replica)
+}
+
+fn replay(replica: &mut Replica, now: u64, peer: u8, message: &PeerMessage) -> Vec<Action> {
+    replica.on_old_message(now, id(peer), incarnation_of(peer), message.clone());
+    drain(replica)
+}
+
+fn start(last_op: u64) -> ViewStart {
+    ViewStart { origin: View(0), length: op(last_op), last_op: op(last_op), commit: op(0) }
+}
+
+fn batch_of(view: u64, at: u64) -> PeerMessage {
+    let payload = payload(&[(at, 1, &set("v"))]);
+    PeerMessage::NewState { view: View(view), ordered_in: View(0), first: op(at), last: op(at), payload }
+}
+
+/// Returns replica 2 of three in the view change to view 1, which replica 1 has announced.
+fn in_view_change() -> Replica {
+    let mut replica = follower(2, 3);
+    fresh(&mut replica, 0, 1, &start_view_change(1));
+    replica.on_frozen(0, 0);
+    fresh(&mut replica, 0, 1, &start_view_change(1));
+    replica
+}
+
+/// Responses are much larger than requests, so replays could be used for amplification.
+#[test]
+fn replayed_request_gets_no_response() {
+    for request in [
+        PeerMessage::NeedPrepares { view: View(0), have: op(0), upto: op(1) },
+        PeerMessage::GetState { view: View(0), after: op(0), upto: op(1) },
+        PeerMessage::GetSnapshot { op: op(0), offset: 0 },
+        PeerMessage::AskFingerprint { op: op(1) },
+        PeerMessage::AskStartView { view: View(0) },
+        PeerMessage::Recovery { nonce: 7, view: View(0) },
+    ] {
+        let mut replica = leading(3);
+        submit(&mut replica, 0, 1, 1, &set("v"));
+        drain(&mut replica);
+        replica.on_quorum(0, op(1));
+        drain(&mut replica);
+        assert_eq!(replay(&mut replica, 1000 * MS, 1, &request), [], "{request:?}");
+        assert_ne!(fresh(&mut replica, 1000 * MS, 1, &request), [], "{request:?}");
+    }
+}
+
+/// The next leader may be down while its messages are replayed.
+#[test]
+fn replay_does_not_extend_view_change() {
+    for message in [
+        PeerMessage::Fetching { view: View(1) },
+        // The view has started with a log that only its leader has.
+        PeerMessage::StartView { view: View(1), start: start(9) },
+    ] {
+        let mut replica = in_view_change();
+        fresh(&mut replica, 0, 1, &message);
+        for now in (0..5000).step_by(20) {
+            replay(&mut replica, now * MS, 1, &message);
+            fresh(&mut replica, now * MS, 0, &start_view_change(1));
+            replica.on_tick(now * MS);
+            drain(&mut replica);
+        }
+        assert!(replica.view() > View(1), "{message:?} keeps a view alive whose leader is gone");
+    }
+}
+
+#[test]
+fn replayed_batch_does_not_extend_view_change() {
+    let mut replica = in_view_change();
+    fresh(&mut replica, 0, 1, &PeerMessage::StartView { view: View(1), start: start(9) });
+    fresh(&mut replica, 0, 1, &batch_of(1, 1));
+    for now in (0..5000).step_by(20) {
+        replay(&mut replica, now * MS, 1, &batch_of(1, 1));
+        fresh(&mut replica, now * MS, 0, &start_view_change(1));
+        replica.on_tick(now * MS);
+        drain(&mut replica);
+    }
+    assert!(replica.view() > View(1));
+    // A batch that was only reordered is accepted.
+    let mut replica = in_view_change();
+    fresh(&mut replica, 0, 1, &PeerMessage::StartView { view: View(1), start: start(2) });
+    fresh(&mut replica, 0, 1, &batch_of(1, 2));
+    replay(&mut replica, 0, 1, &batch_of(1, 1));
+    assert_eq!((replica.status().role, replica.status().last_op), (RoleName::Follower, op(2)));
+}
+
+#[test]
+fn replayed_batch_does_not_extend_recovery() {
+    const INCARNATION: u32 = 900;
+    let stored = StoredState::View { view: View(0), last_normal_view: View(0) };
+    let mut replica =
+        Replica::start(0, ReplicaConfig { incarnation: INCARNATION, ..config(2, 3) }, stored).unwrap();
+    introduce(&mut replica, 0, 0);
+    introduce(&mut replica, 0, 1);
+    replica.on_tick(0);
+    let nonce = u64::from(INCARNATION) << 32 | 1;
+    for (from, start) in [(0, Some(start(9))), (1, None)] {
+        let view = View(0);
+        fresh(&mut replica, 0, from, &PeerMessage::RecoveryResponse { nonce, view, start });
+    }
+    fresh(&mut replica, 0, 0, &batch_of(0, 1));
+    let mut has_retried = false;
+    for now in (0..2000).step_by(20) {
+        replay(&mut replica, now * MS, 0, &batch_of(0, 1));
+        replica.on_tick(now * MS);
+        let retry = PeerMessage::Recovery { nonce: nonce + 1, view: View(0) };
+        has_retried |= drain(&mut replica).contains(&Action::Send { to: id(1), message: retry });
+    }
+    assert!(has_retried);
+}
+
+/// The sender may have recovered since.
+#[test]
+fn replay_does_not_declare_state_lost() {
+    let stored = StoredState::View { view: View(0), last_normal_view: View(0) };
+    let mut replica = Replica::start(0, config(2, 3), stored).unwrap();
+    introduce(&mut replica, 0, 0);
+    introduce(&mut replica, 0, 1);
+    let not_normal =
+        PeerMessage::NotNormal { nonce: u64::from(incarnation_of(2)) << 32 | 1, recovering: true };
+    fresh(&mut replica, 0, 1, &not_normal);
+    for now in (0..20_000).step_by(20) {
+        replay(&mut replica, now * MS, 1, &not_normal);
+        replica.on_tick(now * MS);
+        assert!(!drain(&mut replica).iter().any(|action| matches!(action, Action::Fatal(_))));
+    }
+}
+
+/// Members report the voters only once, in the handshake, and other packets may overtake that.
+#[test]
+fn reordered_voters_report_is_accepted() {
+    let stored = StoredState::View { view: View(0), last_normal_view: View(0) };
+    let mut replica = Replica::start(0, config(2, 3), stored).unwrap();
+    let [earlier, later] = [5, 9].map(|at| Voters::new(op(at), ReplicaSet::all(2)));
+    for voters in [later, earlier] {
+        replay(&mut replica, 0, 1, &PeerMessage::Voters { who: voters, members: 3 });
+        assert_eq!(replica.voters(), later);
+    }
+}
+
+/// The leader recovered long ago, and the follower has briefly lost contact with it.
+#[test]
+fn replayed_recovery_does_not_end_view() {
+    let recovery = PeerMessage::Recovery { nonce: 7, view: View(0) };
+    let mut replica = following(3);
+    let silent = replica.config().leader_timeout_ns + 1;
+    assert_eq!(replay(&mut replica, silent, 0, &recovery), []);
+    assert_eq!(
+        fresh(&mut replica, silent, 0, &recovery),
+        [Action::Freeze],
+        "the leader has just lost its log"
+    );
+}
+
+/// One follower is partitioned, and gets old pre-votes of members that now hear the leader.
+#[test]
+fn replayed_pre_votes_do_not_end_view() {
+    for pre_vote in [PeerMessage::Suspect { view: View(0) }, start_view_change(0)] {
+        let mut replica = following(5);
+        (2..5).for_each(|peer| introduce(&mut replica, 0, peer));
+        drain(&mut replica);
+        let silent = replica.config().leader_timeout_ns + 1;
+        replica.on_tick(silent);
+        drain(&mut replica);
+        for peer in 2..5 {
+            assert_eq!(replay(&mut replica, silent, peer, &pre_vote), [], "{pre_vote:?}");
+        }
+        fresh(&mut replica, silent, 2, &pre_vote);
+        assert_eq!(fresh(&mut replica, silent, 3, &pre_vote), [Action::Freeze], "{pre_vote:?}");
+    }
+}
+
+/// A real keepalive postpones the next request.
+#[test]
+fn replayed_keepalive_does_not_stall_download() {
+    let mut replica = following(3);
+    fresh(&mut replica, 0, 0, &PeerMessage::StateGone { view: View(0), oldest: op(9) });
+    let keepalive = PeerMessage::SnapshotChunk {
+        view: View(0),
+        op: op(8),
+        total_bytes: 0,
+        offset: 0,
+        bytes: Bytes::new(),
+    };
+    fresh(&mut replica, 0, 0, &keepalive);
+    let mut requests = 0;
+    for now in 0..1000 {
+        replay(&mut replica, now * MS, 0, &keepalive);
+        replica.on_leader_heard(now * MS);
+        replica.on_tick(now * MS);
+        let is_request =
+            |a: &&Action| matches!(a, Action::Send { message: PeerMessage::GetSnapshot { .. }, .. });
+        requests += drain(&mut replica).iter().filter(is_request).count();
+    }
+    assert!(requests > 0);
+}
+
+/// Messages that cannot become outdated are processed, and change nothing.
+#[test]
+fn idempotent_messages_are_harmless() {
+    let mut replica = leading(3);
+    let hello = PeerMessage::Hello { config_hash: HASH, born: incarnation_of(1) };
+    let welcome =
+        PeerMessage::Welcome { config_hash: HASH, incarnation: incarnation_of(1), born: incarnation_of(0) };
+    for _ in 0..3 {
+        assert_eq!(
+            replay(&mut replica, 0, 1, &hello),
+            [Action::Send { to: id(1), message: welcome.clone() }]
+        );
+    }
+    let vote = Vote { last_normal_view: View(0), last_op: op(0), commit: op(0) };
+    let before = replica.status();
+    for message in [
+        PeerMessage::Stable { view: View(0), op: op(3) },
+        PeerMessage::DoViewChange { view: View(0), vote },
+        PeerMessage::RecoveryResponse { nonce: 1, view: View(0), start: None },
+        batch_of(0, 1),
+        PeerMessage::StateGone { view: View(0), oldest: op(2) },
+        PeerMessage::Fingerprint { op: op(0), fingerprint: 1, oldest: op(0) },
+    ] {
+        replay(&mut replica, 0, 1, &message);
+        let now = replica.status();
+        assert_eq!(
+            (now.view, now.role, now.last_op),
+            (before.view, before.role, before.last_op),
+            "{message:?}"
+        );
+    }
+}
+
+/// The peer may have restarted with the right configuration.
+#[test]
+fn outdated_refusal_is_ignored() {
+    let refusal = |mine| PeerMessage::Refused {
+        incarnation: mine,
+        reason: Refusal::ConfigMismatch { theirs: 1, yours: HASH },
+    };
+    let mut replica = Replica::new(0, config(1, 3)).unwrap();
+    let restarted = incarnation_of(0) + 1;
+    welcomed_by(&mut replica, 0, 2, incarnation_of(2));
+    welcomed_by(&mut replica, 0, 2, incarnation_of(2) + 1);
+    drain(&mut replica);
+    replay(&mut replica, 0, 2, &refusal(incarnation_of(1)));
+    assert_eq!(drain(&mut replica), [], "from a superseded incarnation");
+    replica.on_old_message(0, id(0), restarted, refusal(incarnation_of(1) - 1));
+    assert_eq!(drain(&mut replica), [], "for an earlier incarnation");
+    replica.on_old_message(0, id(0), restarted, refusal(incarnation_of(1)));
+    assert!(matches!(drain(&mut replica)[..], [Action::Fatal(_)]), "without its leader it cannot work");
+}
+
+/// The MTU may have grown since.
+#[test]
+fn replayed_path_mtu_is_ignored() {
+    let report = |payload_bytes| PeerMessage::Reach { payload_bytes };
+    let mut leader = leading(3);
+    let wide = leader.batch_bytes_max();
+    fresh(&mut leader, 0, 1, &report(300));
+    assert!(leader.batch_bytes_max() < wide);
+    fresh(&mut leader, 0, 1, &report(9000));
+    replay(&mut leader, 0, 1, &report(300));
+    assert_eq!(leader.batch_bytes_max(), wide);
+}
+
+/// The limit may have been raised since.
+#[test]
+fn replayed_state_limit_is_ignored() {
+    let report = |state_bytes| PeerMessage::Host { unix_ms: 0, state_bytes };
+    let mut leader = leading(3);
+    fresh(&mut leader, 0, 1, &report(5));
+    fresh(&mut leader, 0, 1, &report(9));
+    replay(&mut leader, 0, 1, &report(5));
+    assert_eq!(leader.state_bytes_max(), Some(9));
+}

@@ -1,0 +1,22 @@
+//! Makes the public errors print their message with `Debug` too.
+
+use std::fmt;
+
+use crate::backup::BackupError;
+use crate::client::{Reason, WriteError};
+use crate::node::Stopped;
+use crate::node::config::ConfigError;
+use crate::node::opening::OpenError;
+
+/// A `main` that returns an error prints its `Debug` form, which should be readable.
+macro_rules! debug_is_display {
+    ($($error:ty)*) => {$(
+        impl fmt::Debug for $error {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::Display::fmt(self, f)
+            }
+        }
+    )*};
+}
+
+debug_is_display!(BackupError ConfigError OpenError Reason Stopped WriteError);

@@ -1,0 +1,122 @@
+//! Tracks the members' addresses. They come from cluster.toml, unless the log has newer ones (M7).
+
+use std::net::SocketAddr;
+
+use electrode::types::ReplicaId;
+
+use super::{Driver, Remedy};
+use crate::core::{ChangeProgress, EventFields};
+use crate::machine::StateMachine;
+use crate::node::addresses;
+
+impl<M: StateMachine> Driver<M> {
+    /// Sets the configured addresses, from which those of the endpoint were derived.
+    pub(in crate::node) fn advertise(&mut self, members: Vec<SocketAddr>) {
+        (self.configured, self.advertised) = (members.clone(), members);
+    }
+
+    /// See [`Replica::change_address`](crate::core::Replica::change_address).
+    pub fn change_address(&mut self, member: ReplicaId, to: SocketAddr, dry_run: bool) -> ChangeProgress {
+        self.count_acks();
+        let Self { endpoint, replica, advertised, .. } = self;
+        // Older releases cannot follow an unspecified address in the log, so placeholders stay. A resolved name overrides them.
+        let (now, me, mut members) =
+            (endpoint.now_ns(), replica.config().me.index(), endpoint.members().to_vec());
+        members[me] = advertised[me];
+        // Members with lower indexes that are only in cluster.toml are logged first, because the list must have no gaps.
+        let mut lower =
+            (replica.config().members..member.index().min(members.len())).map(|id| ReplicaId(id as u8));
+        let unlogged = lower.find(|other| !dry_run && replica.addresses().get(*other).is_none());
+        let (member, to) = unlogged.map_or((member, to), |other| (other, members[other.index()]));
+        replica.change_address(now, member, members.get(member.index()).copied(), to, dry_run)
+    }
+
+    /// Applies the address changes in the log.
+    pub(super) fn apply_logged_addresses(&mut self) {
+        self.update_peers();
+        match self.set_addresses(self.configured.clone()) {
+            Ok(moved) if moved.is_empty() => {}
+            Ok(moved) => self.inbox.events.info(
+                EventFields::default(),
+                &format!("member addresses updated from the log: {}", moved.join(", ")),
+            ),
+            Err(error) => self.inbox.events.warn_with_hint(
+                EventFields::default(),
+                Remedy::UpdateConfig,
+                &format!(
+                    "cluster.toml conflicts with the known member addresses: {error}. If members are \
+                 unreachable, update the file"
+                ),
+            ),
+        }
+    }
+
+    /// Applies the addresses from cluster.toml to the endpoint, the replica and the local clients, and
+    /// describes the changes. An error changes nothing.
+    pub fn set_addresses(&mut self, configured: Vec<SocketAddr>) -> electrode::Result<Vec<String>> {
+        let (me, before) = (self.replica.config().me.index(), self.advertised.clone());
+        let mut members = self.replica.addresses().resolve(&configured);
+        let own = std::mem::replace(&mut members[me], before[me]);
+        addresses::drop_reassigned(&mut members, &configured, self.replica.addresses());
+        let bound = self.endpoint.members()[me];
+        let mut targets = addresses::for_endpoint(&members, me, bound);
+        // The log keeps the address of a removed member, which DNS may since have given to another.
+        for removed in
+            self.replica.addresses().removed().iter().map(ReplicaId::index).filter(|removed| *removed != me)
+        {
+            if members.iter().filter(|address| Some(*address) == members.get(removed)).count() > 1 {
+                targets[removed] = electrode::config::placeholder(bound, removed);
+            }
+        }
+        self.endpoint.move_members(&targets)?;
+        self.advertised.clone_from(&members);
+        if own != before[me] {
+            self.inbox.events.warn_with_hint(
+                EventFields::default(),
+                Remedy::MoveMember,
+                &format!(
+                    "the last recorded address of this replica is {own}. If it finds no leader, start it \
+                 there, or move member {me} to {}",
+                    before[me]
+                ),
+            );
+        }
+        if self.joins && configured.len() < members.len() {
+            let text = format!(
+                "cluster.toml lists only {} of the {} members. If this replica loses its directory, it cannot rejoin with that file, \
+                 and may form a second group while the others are unreachable: update the file",
+                configured.len(),
+                members.len()
+            );
+            self.inbox.events.warn_with_hint(EventFields::default(), Remedy::UpdateConfig, &text);
+        }
+        self.configured = configured;
+        for _ in before.len()..members.len() {
+            self.replica.add_member(self.endpoint.now_ns());
+        }
+        self.update_peers();
+        self.clients
+            .iter()
+            .for_each(|clients| clients.update_addresses(self.endpoint.members(), self.replica.addresses()));
+        let moved =
+            members.iter().enumerate().filter(|(member, current)| before.get(*member) != Some(current));
+        let describe = |(member, current): (usize, &SocketAddr)| match current.ip().is_unspecified() {
+            true => format!("replica {member} has no address of its own in DNS"),
+            false => format!("replica {member} is at {current}"),
+        };
+        Ok(moved.map(describe).collect())
+    }
+
+    fn update_peers(&mut self) {
+        let before = std::mem::replace(&mut self.peers, self.replica.peers());
+        self.inbox.path_mtu.suspect(self.peers.difference(before));
+        self.inbox.path_mtu.retain(self.peers);
+        self.endpoint.set_removed(self.replica.config().others().difference(self.peers));
+    }
+
+    /// Keeps the addresses of `clients`, and of its clones, up to date.
+    pub fn register_clients(&mut self, clients: crate::client::session::Group) {
+        clients.update_addresses(self.endpoint.members(), self.replica.addresses());
+        self.clients.push(clients);
+    }
+}

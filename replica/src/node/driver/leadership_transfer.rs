@@ -1,0 +1,105 @@
+//! Leadership transfer, on request and before a shutdown.
+
+use std::time::{Duration, Instant};
+
+use electrode::types::{ReplicaId, View};
+
+use super::Driver;
+use crate::machine::StateMachine;
+
+/// The longest sleep of the run loop during a transfer.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// How long a former leader stays to redirect requests that are already on their way.
+const LINGER: Duration = Duration::from_millis(100);
+
+/// Why [`Admin::transfer_leadership`](crate::Admin::transfer_leadership) failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TransferError {
+    /// Only the leader can transfer leadership.
+    #[error("this replica is not the leader")]
+    NotLeader,
+    /// The chosen member is a learner or does not exist.
+    #[error("replica {0} is not a voter")]
+    NotVoter(u8),
+    /// An earlier transfer has not finished.
+    #[error("another leadership transfer is in progress")]
+    InProgress,
+    /// This node is still the leader.
+    #[error("no successor was reachable and caught up in time")]
+    NoSuccessor,
+    /// The view ended, but the successor did not take over in time, or this node stopped.
+    #[error("the leadership transfer was interrupted, or this node has stopped")]
+    Interrupted,
+}
+
+/// A requested transfer.
+pub(crate) struct Transfer {
+    to: Option<ReplicaId>,
+    view: View,
+    deadline: Instant,
+}
+
+impl Transfer {
+    pub fn new<M: StateMachine>(driver: &Driver<M>, to: Option<u8>) -> Result<Self, TransferError> {
+        let replica = &driver.replica;
+        if !replica.is_leading() {
+            return Err(TransferError::NotLeader);
+        }
+        let voter = |id| replica.voters().voters().iter().find(|voter| voter.0 == id);
+        let to = to.map(|id| voter(id).ok_or(TransferError::NotVoter(id))).transpose()?;
+        // Enough to drain the view, to let the lease grants expire, and for a view change.
+        Ok(Self { to, view: replica.view(), deadline: Instant::now() + 4 * driver.leader_timeout() })
+    }
+
+    /// Advances the transfer. Once it has ended, returns the new leader.
+    pub fn poll<M: StateMachine>(&self, driver: &mut Driver<M>) -> Option<Result<u8, TransferError>> {
+        driver.count_acks();
+        let Driver { replica, endpoint, .. } = driver;
+        let (me, leader) = (replica.config().me, replica.leader());
+        if replica.is_normal() && self.to.map_or(leader != me, |to| leader == to) {
+            Some(Ok(leader.0))
+        } else if replica.is_leading() && replica.view() == self.view {
+            replica
+                .transfer_leadership_to(endpoint.now_ns(), self.to)
+                .then_some(Err(TransferError::NoSuccessor))
+        } else {
+            (replica.is_normal() || Instant::now() >= self.deadline)
+                .then_some(Err(TransferError::Interrupted))
+        }
+    }
+}
+
+/// The transfer before a shutdown. It ends after `leader_timeout_ms`, by when the followers would have elected a leader anyway.
+pub(crate) struct Shutdown {
+    deadline: Instant,
+    was_leader: bool,
+}
+
+impl Shutdown {
+    pub fn new<M: StateMachine>(driver: &Driver<M>) -> Self {
+        Self { deadline: Instant::now() + driver.leader_timeout(), was_leader: false }
+    }
+
+    /// Advances the transfer. Returns whether the driver may stop.
+    pub fn poll<M: StateMachine>(&mut self, driver: &mut Driver<M>) -> bool {
+        if driver.transfer_leadership() {
+            self.deadline = self.deadline.min(Instant::now() + LINGER);
+        } else {
+            self.was_leader = true;
+        }
+        !self.was_leader || Instant::now() >= self.deadline
+    }
+}
+
+impl<M: StateMachine> Driver<M> {
+    /// See [`Replica::transfer_leadership`](crate::core::Replica::transfer_leadership).
+    pub fn transfer_leadership(&mut self) -> bool {
+        self.count_acks();
+        self.replica.transfer_leadership(self.endpoint.now_ns())
+    }
+
+    fn leader_timeout(&self) -> Duration {
+        Duration::from_nanos(self.replica.config().leader_timeout_ns)
+    }
+}

@@ -1,0 +1,143 @@
+//! Serves operators' requests for membership changes and recovery. Only members' hosts may make changes.
+
+use std::net::SocketAddr;
+
+use electrode::types::ReplicaId;
+
+use super::{Driver, DriverError};
+use crate::core::{ChangeProgress, WaitReason};
+use crate::machine::StateMachine;
+use crate::wire::message::{ChangeAddress, ChangeReply, ChangeStatus, ChangeVote, MemberList};
+use crate::wire::recovery::{RecoveryRequest, Request, Step};
+
+const UNAUTHORIZED: &str = "membership changes must come from the host of a replica";
+
+pub(super) enum AdminRequest {
+    Vote(ChangeVote),
+    Address(ChangeAddress),
+    Step(Request),
+    Recovery(RecoveryRequest),
+}
+
+/// Checks that `member` can use the address `to`.
+fn check_address(members: &[SocketAddr], member: ReplicaId, to: SocketAddr) -> Result<(), String> {
+    electrode::config::reachable(&to)?;
+    if let Some(other) =
+        members.iter().position(|other| *other == to).filter(|other| *other != member.index())
+    {
+        return Err(format!(
+            "{to} is the address of replica {other}: use another port, or that index unless it was removed for good"
+        ));
+    }
+    let kind = |address: SocketAddr| (address.is_ipv4(), address.ip().is_loopback());
+    match kind(to) == kind(members[0]) {
+        true => Ok(()),
+        false => {
+            Err(format!("{to} cannot reach {}: use an address of the same family and scope", members[0]))
+        }
+    }
+}
+
+impl<M: StateMachine> Driver<M> {
+    /// Advances each requested change by one step, and replies with its status.
+    pub(super) fn serve_admin_requests(&mut self) -> Result<(), DriverError> {
+        while let Some((from, admin_request)) = self.inbox.admin_requests.pop_front() {
+            let is_authorized = self.is_member_host(from);
+            let (nonce, seen, step) = match admin_request {
+                AdminRequest::Address(ChangeAddress { nonce, to: None, .. }) => {
+                    self.send_member_list(from, nonce)?;
+                    continue;
+                }
+                AdminRequest::Recovery(request) => {
+                    self.on_recovery_request(from, request, is_authorized)?;
+                    continue;
+                }
+                AdminRequest::Step(
+                    request @ Request {
+                        step: Step::Inspect | Step::Fence { .. } | Step::AcceptLoss { .. },
+                        ..
+                    },
+                ) => {
+                    self.on_inspection(from, request, is_authorized)?;
+                    continue;
+                }
+                AdminRequest::Step(Request { nonce, seen, step }) => {
+                    (nonce, Some(seen).filter(|seen| seen.0 != 0), step)
+                }
+                AdminRequest::Address(ChangeAddress { nonce, member, to: Some(to), only_tries: dry_run }) => {
+                    (nonce, None, Step::Move { member, to, dry_run })
+                }
+                AdminRequest::Vote(ChangeVote { nonce, member, votes, only_tries: dry_run }) => {
+                    (nonce, None, Step::Vote { member, votes, dry_run })
+                }
+            };
+            let is_outdated = is_authorized && self.replica.is_request_outdated(nonce, seen, step);
+            let change = match step {
+                // A follower's view of the membership may be stale.
+                _ if !self.replica.is_leading() => Ok(ChangeProgress::NotLeader),
+                // The request may come from the host that the member has left.
+                Step::Move { member, to, .. } if self.has_moved(member, to) => Ok(ChangeProgress::Done),
+                _ if !is_authorized => Err(UNAUTHORIZED.to_owned()),
+                _ if is_outdated => Ok(ChangeProgress::UnderWay(WaitReason::Commit)),
+                Step::Move { member, to, dry_run } => check_address(&self.advertised, member, to)
+                    .map(|()| self.change_address(member, to, dry_run)),
+                Step::Vote { member, votes, dry_run } => Ok(self.change_vote(member, votes, dry_run)),
+                Step::Remove { member, dry_run } => Ok(self.remove_member(member, dry_run)),
+                Step::Upgrade { dry_run } => Ok(self.upgrade_protocol(dry_run)),
+                Step::Inspect | Step::Fence { .. } | Step::AcceptLoss { .. } => continue,
+            };
+            let (status, text) = match change {
+                Err(reason) => (ChangeStatus::Refused, reason),
+                Ok(ChangeProgress::Done) => (ChangeStatus::Done, String::new()),
+                Ok(ChangeProgress::Possible) => (ChangeStatus::Possible, String::new()),
+                Ok(ChangeProgress::UnderWay(pending)) => (ChangeStatus::UnderWay, pending.to_string()),
+                Ok(ChangeProgress::NotLeader) => (ChangeStatus::NotLeader, String::new()),
+                Ok(ChangeProgress::Refused(error)) => (ChangeStatus::Refused, error.to_string()),
+            };
+            let mut response = Vec::new();
+            ChangeReply { nonce, standing: status, text: &text }.encode(&mut response);
+            self.endpoint.send_message(from, &response)?;
+        }
+        Ok(())
+    }
+
+    /// See [`Replica::change_vote`](crate::core::Replica::change_vote).
+    pub fn change_vote(&mut self, member: ReplicaId, votes: bool, dry_run: bool) -> ChangeProgress {
+        self.count_acks();
+        self.replica.change_vote(self.endpoint.now_ns(), member, votes, dry_run)
+    }
+
+    /// Takes the next step to remove a member for good.
+    pub fn remove_member(&mut self, member: ReplicaId, dry_run: bool) -> ChangeProgress {
+        self.count_acks();
+        // Unspecified if the name is gone. Every release that supports removal accepts that in the log.
+        let address = self.advertised.get(member.index()).copied();
+        self.replica.remove_member(self.endpoint.now_ns(), member, address, dry_run)
+    }
+
+    /// Takes the next step to move the group to the latest protocol version.
+    pub fn upgrade_protocol(&mut self, dry_run: bool) -> ChangeProgress {
+        self.count_acks();
+        self.replica.upgrade_protocol(self.endpoint.now_ns(), dry_run)
+    }
+
+    fn has_moved(&self, member: ReplicaId, to: SocketAddr) -> bool {
+        self.replica.addresses().get(member).is_some_and(|entry| entry.address == to)
+            && self.advertised.get(member.index()) == Some(&to)
+            && !self.replica.addresses().removed().contains(member)
+    }
+
+    fn send_member_list(&mut self, to: SocketAddr, nonce: u64) -> Result<(), DriverError> {
+        let (replica, mut response) = (&self.replica, Vec::new());
+        let (from, applied, voters) = (replica.config().me, replica.applied().0, replica.voters().voters());
+        MemberList { nonce, from, applied, voters, packed: &MemberList::pack(&self.advertised) }
+            .encode(&mut response);
+        Ok(self.endpoint.send_message(to, &response)?)
+    }
+
+    fn is_member_host(&self, from: SocketAddr) -> bool {
+        let mut members = self.advertised.iter().chain(self.endpoint.members());
+        from.ip().is_loopback()
+            || !from.ip().is_unspecified() && members.any(|member| member.ip() == from.ip())
+    }
+}

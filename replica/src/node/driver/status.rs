@@ -1,0 +1,85 @@
+//! Responds to status requests from the network and from the local monitor.
+
+use electrode::types::ReplicaId;
+
+use super::inbox::StatusRequest;
+use super::{Driver, DriverError};
+use crate::client::queue::lock;
+use crate::core::stages::Stages;
+use crate::machine::StateMachine;
+use crate::node::metrics::Metrics;
+use crate::node::process::{Node, NodeStatus};
+use crate::wire::progress::{ProgressQuery, ProgressReport};
+
+impl<M: StateMachine> Driver<M> {
+    pub(super) fn serve_status_requests(&mut self) -> Result<(), DriverError> {
+        while let Some(StatusRequest { from, nonce, bytes_max }) = self.inbox.status_requests.pop_front() {
+            let bytes_max = bytes_max.min(self.replica.config().payload_bytes_max);
+            let (mut report, removed) = (self.progress_report(nonce), self.replica.addresses().removed());
+            if !removed.is_empty() {
+                report += &format!(",\"removed\":{}", removed.mask());
+            }
+            if let Some(mut reply) = self.status()?.into_reply(nonce, bytes_max.saturating_sub(report.len()))
+            {
+                let closing_brace = reply.len() - 1;
+                reply.splice(closing_brace..closing_brace, report.bytes());
+                self.endpoint.send_message(from, &reply)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the JSON field with the voters' progress if this is the leader and the request asks for it, or
+    /// else an empty string.
+    fn progress_report(&mut self, nonce: u64) -> String {
+        if ProgressQuery::from_nonce(nonce).is_none() || !self.replica.is_leading() {
+            return String::new();
+        }
+        self.count_acks();
+        let acked =
+            self.replica.voters().voters().iter().map(|voter| (voter, self.replica.confirmed_op(voter)));
+        ProgressReport::json_member(self.replica.log().last_op(), acked)
+    }
+
+    fn status(&self) -> Result<NodeStatus, DriverError> {
+        let counters = Node::of(&self.endpoint)?;
+        let node = Node {
+            incarnation: self.incarnation,
+            keys: self.reloader.key_ids(),
+            leaving: *lock(&self.leaving),
+            cut_off: self.replica.is_cut_off(),
+            narrow: self.inbox.path_mtu.black_holes().iter().collect(),
+            reloads: self.reloader.status(self.endpoint.now_ns()),
+            syscalls: counters.syscalls + self.cpu_yields,
+            ..counters
+        };
+        Ok(NodeStatus { replica: self.replica.status(), node })
+    }
+
+    pub(super) fn serve_monitor(&mut self) -> Result<(), DriverError> {
+        if self.monitor.take_request() {
+            self.count_acks();
+            let members = || (0..self.endpoint.members().len() as u8).map(ReplicaId);
+            // An unreachable learner may have been retired, and must not raise an alert.
+            let is_reported =
+                |member| self.replica.voters().has(member) || !self.replica.is_unreachable(member);
+            self.monitor.publish(Metrics {
+                status: self.status()?,
+                stages: Stages {
+                    sent: self.timer.sent,
+                    applied: self.timer.applied,
+                    ..*self.replica.latencies()
+                },
+                machine: self.replica.machine_load(),
+                answers: *self.replica.reply_counters(),
+                lag_ops: members()
+                    .map(|member| self.replica.lag_ops(member).filter(|_| is_reported(member)))
+                    .collect(),
+                silent: members()
+                    .map(|member| self.replica.is_unreachable(member) && is_reported(member))
+                    .collect(),
+            });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,82 @@
+//! On-demand metrics for a member's own process. They cost nothing until they are requested.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
+
+use super::process::NodeStatus;
+use crate::core::MachineLoad;
+use crate::core::reply_counters::ReplyCounters;
+use crate::core::stages::Stages;
+
+#[doc(hidden)]
+pub use crate::compat::node_metrics::*;
+
+/// A sample of a member's status and metrics.
+#[derive(Clone, Debug)]
+pub struct Metrics {
+    /// The contents of a status reply.
+    pub status: NodeStatus,
+    /// The latencies of a leader's batches, by stage.
+    pub stages: Stages,
+    /// The counts of responses to clients.
+    pub answers: ReplyCounters,
+    /// The number of ops that each member has not acknowledged. It is `None` on a follower, and for the leader itself.
+    pub lag_ops: Vec<Option<u64>>,
+    /// Whether each member is unreachable.
+    pub silent: Vec<bool>,
+    /// How busy the state machine is.
+    pub machine: MachineLoad,
+}
+
+impl Metrics {
+    /// Returns whether the member leads or is in contact with its leader, and its state machine is healthy.
+    pub fn is_ready(&self) -> bool {
+        !self.status.node.cut_off && !self.machine.is_hung && !self.machine.is_failing
+    }
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    requested: AtomicBool,
+    latest: Mutex<Option<Metrics>>,
+    published: Condvar,
+}
+
+/// Requests metrics from a member's driver. Clones refer to the same member.
+#[derive(Clone, Debug, Default)]
+pub struct Monitor(Arc<Shared>);
+
+impl Monitor {
+    /// Returns the current metrics, or `None` if the driver hangs or has stopped.
+    pub fn sample(&self, timeout: Duration) -> Option<Metrics> {
+        let mut latest = self.0.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        *latest = None;
+        self.0.requested.store(true, Ordering::Release);
+        let waited = self.0.published.wait_timeout_while(latest, timeout, |latest| latest.is_none());
+        waited.unwrap_or_else(PoisonError::into_inner).0.clone()
+    }
+
+    /// Returns whether metrics were requested, and clears the request. The driver responds with [`Self::publish`].
+    pub(super) fn take_request(&self) -> bool {
+        self.0.requested.load(Ordering::Relaxed) && self.0.requested.swap(false, Ordering::Acquire)
+    }
+
+    pub(super) fn publish(&self, metrics: Metrics) {
+        *self.0.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some(metrics);
+        self.0.published.notify_all();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sample_times_out_without_driver() {
+        let monitor = Monitor::default();
+        assert!(!monitor.take_request());
+        assert!(monitor.sample(Duration::from_millis(1)).is_none());
+        assert!(monitor.take_request() && !monitor.take_request(), "asked once");
+    }
+}

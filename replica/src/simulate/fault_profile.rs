@@ -1,0 +1,299 @@
+//! The fault profile that a seed draws before it runs: sizes, kinds of faults and their rates.
+//!
+//! This is swarm testing: each seed enables only some faults, because enabling all at once hides some bugs.
+//! The distribution is not tuned to any planted bug.
+
+use fastrand::Rng;
+
+use crate::config::Durability;
+
+/// A microsecond in nanoseconds.
+pub(super) const US: u64 = 1_000;
+/// A millisecond in nanoseconds.
+pub const MS: u64 = 1_000_000;
+
+/// A probability of one in n. Zero means never.
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
+pub struct Odds(u32);
+
+impl Odds {
+    pub(super) const NEVER: Self = Self(0);
+
+    /// Returns `true` with this probability.
+    pub(super) fn hit(self, rng: &mut Rng) -> bool {
+        self.0 != 0 && rng.u32(0..self.0) == 0
+    }
+}
+
+/// The payload sizes of a standard and a jumbo frame.
+pub(super) const PAYLOAD_BYTES: [usize; 2] = [256, 700];
+/// The clock drift in thousandths. A fast and a slow clock differ by nearly as much as leases tolerate (L12).
+const DRIFT: u64 = 100;
+
+const YEAR_MS: i64 = 365 * 86_400_000;
+
+/// The protocol's timeouts.
+#[derive(Copy, Clone, Debug, Default)]
+pub struct Timeouts {
+    pub heartbeat_ns: u64,
+    pub resend_ns: u64,
+    pub leader_timeout_ns: u64,
+    pub view_change_timeout_ns: u64,
+}
+
+/// The latency and capacity of each directed link between two replicas.
+#[derive(Copy, Clone, Debug)]
+pub struct LinkModel {
+    /// One-way delay, in addition to the usual jitter.
+    pub latency_ns: u64,
+    pub bytes_per_second: u64,
+    /// Capacity of the tail-drop queue, including the frame that is being sent.
+    pub queue_bytes: u64,
+}
+
+/// The configuration and fault rates of one run.
+#[derive(Clone, Debug, Default)]
+pub struct FaultProfile {
+    pub timeouts: Timeouts,
+    pub members: usize,
+    /// The number of learners, which have the highest indexes.
+    pub learners: usize,
+    pub durability: Durability,
+    /// The group has keys, which rotate during the run. Forged frames lack only the key.
+    pub authenticated: bool,
+    pub clients: usize,
+    pub log_slots: u32,
+    pub quorum_window: u32,
+    pub batch_one: bool,
+    pub pipeline_batches: usize,
+    pub repair_ops: u64,
+    /// The log size at which compaction starts.
+    pub log_bytes_max: usize,
+    /// The maximum length of a client's values.
+    pub value_bytes_max: usize,
+    /// The clients' request timeout.
+    pub request_timeout_ms: u64,
+    /// How long faults are injected.
+    pub faults_ns: u64,
+    /// The longest job of a state machine during the faults. Tests set this; without it, commits are applied at once.
+    pub job_ns_max: Option<u64>,
+
+    // Network faults.
+    /// Tests set this; no seed draws it. It outlasts the faults.
+    pub link: Option<LinkModel>,
+    pub loss: Odds,
+    pub duplicate: Odds,
+    pub reorder: Odds,
+    pub reorder_ns_max: u64,
+    pub replay: Odds,
+    pub forge: Odds,
+    /// Each `_every_ns` field is a mean interval between faults. Zero disables the fault.
+    pub partition_every_ns: u64,
+    pub clog_every_ns: u64,
+    // Host faults.
+    pub kill_every_ns: u64,
+    pub power_loss_every_ns: u64,
+    pub pause_every_ns: u64,
+    /// Members are lost for good, up to a minority.
+    pub host_loss_every_ns: u64,
+    /// Frames of earlier incarnations are replayed, even after the other faults have ended.
+    pub playback_every_ns: u64,
+    /// Replicas shut down gracefully, so a leader transfers leadership first.
+    pub shutdown_every_ns: u64,
+    /// A disk is restored from a backup.
+    pub restore_every_ns: u64,
+    /// A disk is full for a while.
+    pub disk_full_every_ns: u64,
+    /// A member is promoted or demoted.
+    pub voter_change_every_ns: u64,
+    /// Clients use `WATCH` before incrementing a key, which 0.1.0 does not support.
+    pub watches: bool,
+    /// Learners are added through the log, instead of being listed in the earlier members' configuration.
+    pub grows: bool,
+    /// A host with a wrong wall clock, and its offset in milliseconds.
+    pub wrong_clock: Option<(usize, i64)>,
+    /// A bitmap of the hosts with fast clocks; the others are slow. `None` disables drift.
+    pub fast_clocks: Option<u32>,
+    /// Most incarnations enable jumbo frames.
+    pub jumbo: bool,
+    /// Followers answer reads, and each read goes to any member.
+    pub follower_reads: bool,
+    /// Clients run the expiry workload of `paxos-demo`.
+    pub expiry: bool,
+    /// The longest time until a killed replica restarts.
+    pub downtime_ns_max: u64,
+    /// A process is preempted before a side effect.
+    pub interrupt: Odds,
+    pub interrupt_ns_max: u64,
+    /// A kernel program stalls.
+    pub stall: Odds,
+    pub stall_ns_max: u64,
+    /// A stalled program advances a few steps at a side effect of its process.
+    pub stall_advance: Odds,
+    pub clone_fails: Odds,
+    pub doorbell_loss: Odds,
+    pub socket_loss: Odds,
+    pub socket_capacity: usize,
+    /// The longest duration of an fsync.
+    pub fsync_ns_max: u64,
+    /// The longest time to encode a snapshot.
+    pub encode_ns_max: u64,
+}
+
+impl FaultProfile {
+    /// Draws the rare features. They have their own generator, so that adding one does not change the seeds without it.
+    fn draw_rare(rng: &mut Rng, usual_members: usize) -> Self {
+        Self {
+            // Edge cases of quorum arithmetic: no tolerated failure, an even size, and a large group.
+            members: match rng.u8(0..24) {
+                0..3 => 2,
+                3..6 => 4,
+                6 => 7,
+                _ => usual_members,
+            },
+            encode_ns_max: [0, 0, 0, MS, 20 * MS, 200 * MS][rng.usize(0..6)],
+            host_loss_every_ns: [0, 0, 0, 0, 300 * MS, 1500 * MS][rng.usize(0..6)],
+            authenticated: rng.u8(0..3) == 0,
+            playback_every_ns: [0, 0, 0, 10 * MS, 20 * MS, 80 * MS][rng.usize(0..6)],
+            shutdown_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
+            restore_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
+            wrong_clock: match rng.u8(0..6) {
+                0 => Some((rng.usize(0..2), YEAR_MS)),
+                1 => Some((rng.usize(0..2), -YEAR_MS)),
+                _ => None,
+            },
+            durability: if rng.u8(0..3) == 0 { Durability::Process } else { Durability::Disk },
+            disk_full_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
+            learners: [0, 0, 0, 0, 0, 1, 1, 2][rng.usize(0..8)],
+            voter_change_every_ns: [0, 0, 0, 60 * MS, 200 * MS][rng.usize(0..5)],
+            watches: rng.u8(0..5) == 0,
+            grows: rng.u8(0..3) > 0,
+            fast_clocks: (rng.u8(0..4) == 0).then_some(rng.u32(..)),
+            jumbo: rng.u8(0..6) == 0,
+            follower_reads: rng.u8(0..4) == 0,
+            ..Self::default()
+        }
+    }
+
+    pub fn draw(rng: &mut Rng, members: Option<usize>, durability: Option<Durability>) -> Self {
+        let pick = |rng: &mut Rng, choices: &[u32]| Odds(choices[rng.usize(0..choices.len())]);
+        // Each fault is enabled in about two thirds of the seeds.
+        let interval = |rng: &mut Rng, ms: &[u64]| match rng.u8(0..3) {
+            0 => 0,
+            _ => ms[rng.usize(0..ms.len())] * MS,
+        };
+        // One seed in six has values that span several ops. Cloning the generator leaves the other draws unchanged.
+        let large = Rng::with_seed(!rng.clone().u64(..)).u8(0..6) == 0;
+        let rare_rng = &mut Rng::with_seed(rng.clone().u64(..).rotate_left(32));
+        let rare = Self::draw_rare(rare_rng, [3, 3, 5][rng.usize(0..3)]);
+        let size = members.unwrap_or(rare.members);
+        // Without other drift, make one clock slow: only then can a leader's lease outlast the followers' grants.
+        let slow_clock = (rare_rng.u8(0..3) > 0).then_some(rare_rng.usize(..) % size);
+        Self {
+            timeouts: Timeouts {
+                heartbeat_ns: 3 * MS,
+                resend_ns: 3 * MS,
+                leader_timeout_ns: 9 * MS,
+                view_change_timeout_ns: 15 * MS,
+            },
+            members: size,
+            // An explicit group size counts voters.
+            learners: if members.is_some() { 0 } else { rare.learners.min(size - 2) },
+            durability: durability.unwrap_or([Durability::Memory, rare.durability][rng.usize(0..2)]),
+            clients: rng.usize(1..7),
+            log_slots: [4, 4, 8, 16][rng.usize(0..4)],
+            quorum_window: [8, 16, 32][rng.usize(0..3)],
+            batch_one: rng.bool(),
+            pipeline_batches: rng.usize(1..5),
+            repair_ops: rng.u64(1..20),
+            log_bytes_max: [600, 3000, 60_000][rng.usize(0..3)],
+            value_bytes_max: if large { 600 } else { [8, 40][rng.usize(0..2)] },
+            request_timeout_ms: [150, 60_000][rng.usize(0..2)],
+            faults_ns: rng.u64(1000..6000) * MS,
+            job_ns_max: None,
+            link: None,
+            loss: pick(rng, &[0, 200, 40, 12, 6]),
+            duplicate: pick(rng, &[0, 100, 20, 5]),
+            reorder: pick(rng, &[0, 50, 10, 3]),
+            reorder_ns_max: [MS, 5 * MS, 40 * MS][rng.usize(0..3)],
+            replay: pick(rng, &[0, 300, 50]),
+            forge: pick(rng, &[0, 200, 30]),
+            partition_every_ns: interval(rng, &[30, 120]),
+            clog_every_ns: interval(rng, &[30, 120]),
+            kill_every_ns: interval(rng, &[60, 150, 400]),
+            power_loss_every_ns: interval(rng, &[150, 400]),
+            pause_every_ns: interval(rng, &[30, 120]),
+            // `watches` is version-gated, so it must be off if a member of unknown version can be lost.
+            grows: rare.grows && rare.voter_change_every_ns > 0,
+            watches: rare.watches && rare.host_loss_every_ns == 0,
+            fast_clocks: rare.fast_clocks.or(slow_clock.map(|slow| !(1 << slow))),
+            expiry: false,
+            downtime_ns_max: [5 * MS, 60 * MS, 300 * MS][rng.usize(0..3)],
+            interrupt: pick(rng, &[0, 400, 100, 30]),
+            interrupt_ns_max: [100 * US, 2 * MS, 20 * MS][rng.usize(0..3)],
+            stall: pick(rng, &[0, 100, 30, 10]),
+            stall_advance: pick(rng, &[0, 4, 40]),
+            stall_ns_max: [200 * US, 5 * MS, 30 * MS][rng.usize(0..3)],
+            clone_fails: pick(rng, &[0, 100, 10]),
+            doorbell_loss: pick(rng, &[0, 50, 5]),
+            socket_loss: pick(rng, &[0, 100, 20]),
+            socket_capacity: [4, 16, 256][rng.usize(0..3)],
+            fsync_ns_max: [100 * US, 2 * MS, 20 * MS][rng.usize(0..3)],
+            ..rare
+        }
+    }
+
+    pub(super) fn voters(&self) -> usize {
+        self.members - self.learners
+    }
+
+    /// Returns a host's clock rate, in thousandths of real time.
+    pub(super) fn clock_rate(&self, node: usize) -> u64 {
+        self.fast_clocks.map_or(1000, |fast| if fast >> node & 1 == 1 { 1000 + DRIFT } else { 1000 - DRIFT })
+    }
+
+    /// Returns a host's clock reading at the virtual time `now`.
+    pub(super) fn local_time(&self, node: usize, now: u64) -> u64 {
+        now * self.clock_rate(node) / 1000
+    }
+
+    /// Returns how far the fastest clock is ahead at `now`.
+    pub(super) fn gained_ms(&self, now: u64) -> u64 {
+        self.fast_clocks.map_or(0, |_| now * DRIFT / 1000 / MS)
+    }
+
+    /// Returns the payload size of an incarnation's log slots.
+    pub(super) fn slot_bytes(&self, node: usize, incarnation: u32) -> usize {
+        PAYLOAD_BYTES[usize::from(self.jumbo && !(incarnation as usize + node).is_multiple_of(8))]
+    }
+
+    /// Disables all faults except replays from earlier incarnations.
+    pub(super) fn disable_faults(&mut self) {
+        *self = Self {
+            loss: Odds::NEVER,
+            duplicate: Odds::NEVER,
+            reorder: Odds::NEVER,
+            replay: Odds::NEVER,
+            forge: Odds::NEVER,
+            partition_every_ns: 0,
+            clog_every_ns: 0,
+            kill_every_ns: 0,
+            power_loss_every_ns: 0,
+            pause_every_ns: 0,
+            host_loss_every_ns: 0,
+            shutdown_every_ns: 0,
+            restore_every_ns: 0,
+            disk_full_every_ns: 0,
+            voter_change_every_ns: 0,
+            // Even a healthy process is preempted.
+            interrupt: Odds(30),
+            interrupt_ns_max: 100 * US,
+            stall: Odds::NEVER,
+            clone_fails: Odds::NEVER,
+            doorbell_loss: Odds::NEVER,
+            socket_loss: Odds::NEVER,
+            socket_capacity: 256,
+            ..self.clone()
+        };
+    }
+}

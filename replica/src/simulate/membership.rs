@@ -1,0 +1,147 @@
+//! Adds, promotes and demotes members while the other faults are active.
+
+#[cfg(test)]
+mod replacements;
+
+use std::net::SocketAddr;
+
+use electrode::types::{ReplicaId, ReplicaSet};
+
+use super::fault_profile::MS;
+use super::machine::{ConfigFile, Driver, Machine, Process, RestartMode};
+use super::world::{RequestedChange, World};
+use crate::core::ChangeProgress;
+use crate::node::driver::Notice;
+
+/// How long the operator repeats a request.
+const REQUEST_TIMEOUT_NS: u64 = 100 * MS;
+/// When the learners that cluster.toml does not list start to be added.
+const GROWS_AT_NS: u64 = 100 * MS;
+
+impl World {
+    /// Requests the promotion or demotion of `node`, if the resulting voters tolerate the current failures.
+    pub(super) fn toggle_voter(&mut self, node: usize) {
+        let (member, voters) = (ReplicaId(node as u8), self.checker.voters());
+        let votes = !voters.contains(member);
+        let next = if votes { voters.with(member) } else { voters.without(member) };
+        let is_lost = |member: &ReplicaId| self.is_lost(member.index());
+        let lost = next.iter().filter(is_lost).count();
+        if self.is_changing() || next.len() < 2 || 2 * lost >= next.len() || votes && self.is_lost(node) {
+            return;
+        }
+        let now = self.now;
+        trace!(self, "r{node} is requested to be a voter: {votes}");
+        self.requested_change =
+            Some(RequestedChange { member, votes, is_permanent: false, until: now + REQUEST_TIMEOUT_NS });
+    }
+
+    /// Requests the removal of a voter until the leader completes or refuses it. Unlike [`Self::wish`], this leaves it to the
+    /// leader to judge whether the change is safe.
+    pub(super) fn request_removal(&mut self, node: usize, for_good: bool) {
+        self.requested_change = Some(RequestedChange {
+            member: ReplicaId(node as u8),
+            votes: false,
+            is_permanent: for_good,
+            until: u64::MAX,
+        });
+    }
+
+    /// Returns whether a change is pending. Either set of voters may then take effect, so no fault may lose data.
+    pub(super) fn is_changing(&self) -> bool {
+        self.requested_change.is_some() || self.checker.has_pending_voter_change()
+    }
+
+    fn is_lost(&self, node: usize) -> bool {
+        let machine: &Machine = &self.nodes[node];
+        let is_due = machine.backup.as_ref().is_some_and(|copy| copy.is_due);
+        let is_gone = matches!(machine.process, Process::Dead) || machine.kill_pending;
+        let dies = self.memory_only()
+            && (is_gone || machine.dies_in.is_some() || machine.shutdown_deadline.is_some());
+        is_due
+            || dies
+            || machine.lost_power
+            || machine.restart != RestartMode::Normal
+            || !self.checker.is_intact(node)
+    }
+
+    /// Returns whether `node` and the `lost` members together are a minority of the voters. Learners do not count.
+    pub(super) fn is_minority(&self, node: usize, lost: impl Fn(&(usize, &Machine)) -> bool) -> bool {
+        let voters: ReplicaSet = self.checker.voters();
+        let is_voter = |node: usize| voters.contains(ReplicaId(node as u8));
+        let lost = self.nodes.iter().enumerate().filter(|(other, _)| is_voter(*other)).filter(lost).count();
+        !self.is_changing() && (!is_voter(node) || 2 * (lost + 1) < voters.len())
+    }
+
+    /// Returns the number of members in the cluster.toml of `node`.
+    pub(super) fn listed_by(&self, node: usize) -> usize {
+        let is_old = self.profile.grows && self.nodes[node].config_file != ConfigFile::Current;
+        if is_old { self.profile.voters().max(node + 1) } else { self.profile.members }
+    }
+
+    /// Records a member's warning that its cluster.toml is outdated.
+    pub(super) fn on_notice(&mut self, node: usize, notice: Notice<'_>) {
+        let file = &mut self.nodes[node].config_file;
+        if *file == ConfigFile::Initial
+            && matches!(notice, Notice::Warning(text) if text.contains("give it an up-to-date cluster.toml"))
+        {
+            *file = ConfigFile::UpdateRequested;
+        }
+    }
+
+    /// Returns an updated cluster.toml for a member that has asked for one and knows only the first `known`
+    /// members. All of those must be gone, or have lost their state and asked too. Otherwise the member has
+    /// to learn the addresses from one of them (M7).
+    pub(super) fn updated_config(&mut self, node: usize, known: usize) -> Option<Vec<SocketAddr>> {
+        let is_stranded = |other: usize| {
+            self.nodes[other].config_file == ConfigFile::UpdateRequested && !self.checker.is_intact(other)
+        };
+        let is_alone = || {
+            (0..known).all(|other| {
+                other == node || self.nodes[other].restart != RestartMode::Normal || is_stranded(other)
+            })
+        };
+        if !self.faults_ended || self.nodes[node].config_file != ConfigFile::UpdateRequested || !is_alone() {
+            return None;
+        }
+        self.nodes[node].config_file = ConfigFile::Current;
+        trace!(self, "r{node} gets a new cluster.toml");
+        Some(self.config.replicas.clone())
+    }
+
+    /// Returns the learners that should have been added through the log by now.
+    pub(super) fn new_learners(&self) -> Vec<(ReplicaId, SocketAddr)> {
+        let are_due = self.profile.grows && (self.faults_ended || self.now >= GROWS_AT_NS);
+        let all = (0..).map(ReplicaId).zip(self.config.replicas.iter().copied());
+        all.skip(self.profile.voters()).filter(|_| are_due).collect()
+    }
+
+    /// Returns the requested change, unless it has expired.
+    pub(super) fn pending_change(&mut self) -> Option<RequestedChange> {
+        self.requested_change =
+            self.requested_change.filter(|change| !self.faults_ended && self.now < change.until);
+        self.requested_change
+    }
+}
+
+/// Requests the addition of the first learner that the replica does not know.
+#[cfg_attr(not(debug_assertions), inline)]
+pub(super) fn add_next_learner(driver: &mut Driver, new_learners: &[(ReplicaId, SocketAddr)]) {
+    let is_missing =
+        |(member, _): &&(ReplicaId, SocketAddr)| driver.replica().addresses().get(*member).is_none();
+    if let Some((member, address)) = new_learners.iter().find(is_missing) {
+        driver.change_address(*member, *address, false);
+    }
+}
+
+impl RequestedChange {
+    /// Submits the change to a replica. Returns whether it has been completed or refused.
+    #[cfg_attr(not(debug_assertions), inline)]
+    pub(super) fn submit(self, driver: &mut Driver) -> bool {
+        let change = match self.is_permanent {
+            true if driver.upgrade_protocol(false) != ChangeProgress::Done => return false,
+            true => driver.remove_member(self.member, false),
+            false => driver.change_vote(self.member, self.votes, false),
+        };
+        matches!(change, ChangeProgress::Done | ChangeProgress::Refused(_))
+    }
+}

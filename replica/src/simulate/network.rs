@@ -1,0 +1,260 @@
+//! The simulated network, which delays, drops, duplicates, replays and forges frames.
+
+use std::hash::Hasher;
+use std::net::SocketAddr;
+
+use electrode::abi::{HEADER_BYTES, Header, Kind};
+use electrode::model::frame;
+use electrode::types::OpNumber;
+use electrode::wire;
+use zerocopy::{FromBytes, IntoBytes};
+
+use super::check::Ack;
+use super::fault_profile::{MS, US};
+use super::frame::{Frame, build, header};
+use super::keys;
+use super::trace::WordHasher;
+use super::world::{SimEvent, World};
+use crate::wire::codec;
+use crate::wire::message::Packet;
+
+/// The number of recent frames that are kept for replay and forgery.
+const SEEN_MAX: usize = 128;
+/// The source address of forged frames.
+const NON_MEMBER: [u8; 4] = [10, 0, 9, 9];
+
+impl World {
+    /// Sends a frame from a host. `verify_ack` is false for an ack that was checked when the tail advanced.
+    pub(super) fn send_frame(&mut self, node: usize, frame: Frame, verify_ack: bool) {
+        self.trace.mix(&[node as u64, frame.len() as u64, hash(&frame)]);
+        if let Some(ack) = Ack::parse(&frame) {
+            let log_only = self.nodes[node].kernel.params.log_only;
+            let mut checked = Ok(());
+            if verify_ack {
+                checked = self.checker.check_ack(node, ack, &self.nodes[node].kernel);
+            }
+            if checked.is_ok() {
+                let durable = log_only.then_some(self.nodes[node].disk.durable);
+                checked = self.checker.on_ack_sent(node, ack, durable);
+            }
+            self.report(checked);
+        } else if let Some(commit) = claimed_commit(&frame) {
+            let durable = self.nodes[node].disk.durable;
+            let checked = self.checker.on_commit(node, commit, Some(durable));
+            self.report(checked);
+        }
+        let Some(to) = destination(&frame) else { return };
+        match self.node_at(to) {
+            Some(peer) => self.transmit(node, peer, frame),
+            None => {
+                if let Some(client) = self.clients.index_of(to) {
+                    for at in self.arrivals() {
+                        self.schedule(at, SimEvent::ToClient { client, frame: frame.clone() });
+                    }
+                }
+                self.scenario_on_reply(to, &frame);
+            }
+        }
+    }
+
+    /// Transmits a frame between two hosts.
+    pub(super) fn transmit(&mut self, from: usize, to: usize, frame: Frame) {
+        if from == to {
+            return self.schedule(self.now + US, SimEvent::Arrive { node: to, frame });
+        }
+        if self.scenario.is_some() {
+            return self.scenario_transmit(from, to, frame);
+        }
+        self.remember(to, &frame);
+        self.record(from, to, &frame);
+        if self.links[from][to].blocked || self.loses_clock_report(&frame) {
+            return;
+        }
+        let enqueue = |model| self.links[from][to].enqueue(model, frame.len(), self.now);
+        let Some(delay) = self.profile.link.map_or(Some(0), enqueue) else {
+            return trace!(self, "r{from} to r{to}: the link's queue is full");
+        };
+        let clogged = self.links[from][to].clogged_until;
+        for at in self.arrivals().map(|at| at + delay) {
+            let at = if at < clogged { clogged + self.rng.u64(0..50 * US) } else { at };
+            self.schedule(at, SimEvent::Arrive { node: to, frame: frame.clone() });
+        }
+        self.replay_or_forge();
+    }
+
+    /// Sends a client's frame to a host.
+    pub(super) fn send_request(&mut self, to: usize, frame: Frame) {
+        for at in self.arrivals() {
+            self.schedule(at, SimEvent::Arrive { node: to, frame: frame.clone() });
+        }
+    }
+
+    /// Draws the arrival times of a frame's zero, one or two copies.
+    fn arrivals(&mut self) -> impl Iterator<Item = u64> + use<> {
+        let Self { profile, rng, now, .. } = self;
+        let arrival = |rng: &mut fastrand::Rng| {
+            let late = profile.reorder.hit(rng);
+            *now + rng.u64(20 * US..100 * US) + if late { rng.u64(0..profile.reorder_ns_max) } else { 0 }
+        };
+        let first = (!profile.loss.hit(rng)).then(|| arrival(rng));
+        let second = profile.duplicate.hit(rng).then(|| arrival(rng));
+        first.into_iter().chain(second)
+    }
+
+    fn remember(&mut self, to: usize, frame: &Frame) {
+        if self.faults_ended {
+            return;
+        }
+        if self.seen.len() == SEEN_MAX {
+            self.seen.pop_front();
+        }
+        self.seen.push_back((to, frame.clone()));
+    }
+
+    /// Randomly replays or forges a recent frame.
+    fn replay_or_forge(&mut self) {
+        if self.profile.replay.hit(&mut self.rng) {
+            let (to, frame) = self.pick_seen();
+            let at = self.now + self.rng.u64(0..50 * MS);
+            self.schedule(at, SimEvent::Arrive { node: to, frame });
+        }
+        if self.profile.forge.hit(&mut self.rng) {
+            let (to, frame) = self.pick_seen();
+            if let Some(frame) = self.forge(to, &frame) {
+                let at = self.now + self.rng.u64(10 * US..200 * US);
+                self.schedule(at, SimEvent::Arrive { node: to, frame });
+            }
+        }
+    }
+
+    fn pick_seen(&mut self) -> (usize, Frame) {
+        let index = self.rng.usize(0..self.seen.len());
+        self.seen[index].clone()
+    }
+
+    /// Corrupts a frame, or gives it a random header and a non-member's address. Members' addresses are
+    /// spoofed only if the group has keys, because it otherwise trusts the network.
+    fn forge(&mut self, to: usize, frame: &Frame) -> Option<Frame> {
+        let own = self.nodes[to].addr;
+        let datagram = frame::parse(frame, own).ok()?;
+        let rng = &mut self.rng;
+        match rng.u8(0..4) {
+            // Flip a bit without updating the checksum.
+            0 => {
+                let mut bytes = frame.to_vec();
+                let at = rng.usize(42..bytes.len().max(43));
+                *bytes.get_mut(at)? ^= 1 << rng.u8(0..8);
+                Some(bytes.into())
+            }
+            // Make it foreign traffic: another protocol, another port, or an IP fragment.
+            1 => {
+                let mut bytes = frame.to_vec();
+                match rng.u8(0..3) {
+                    0 => bytes[23] = 6,
+                    1 => bytes[37] ^= 1,
+                    _ => bytes[20] |= 0x20,
+                }
+                Some(bytes.into())
+            }
+            _ => {
+                let mut payload = datagram.payload(frame).to_vec();
+                let (bytes, _) = payload.split_at_mut_checked(HEADER_BYTES)?;
+                let header = Header::mut_from_bytes(bytes).ok()?;
+                forge_header(header, rng, self.profile.members);
+                let mut from = (NON_MEMBER, datagram.from.port()).into();
+                if self.profile.authenticated {
+                    // Spoof the address of the header's sender, without having the key.
+                    let named = self.nodes.get(usize::from(header.sender)).map(|machine| machine.addr);
+                    from = named.unwrap_or(datagram.from);
+                    match rng.u8(0..4) {
+                        0 => header.auth_tag = rng.u64(..).into(),
+                        1 => keys::foreign().seal(header, &[]),
+                        2 => header.targets = u32::MAX.into(),
+                        _ => {}
+                    }
+                }
+                Some(build(from, own, &payload))
+            }
+        }
+    }
+
+    /// Models the egress program, which clones a broadcast template for each peer (broadcast.h).
+    pub(super) fn broadcast(&mut self, node: usize, datagram: &[u8]) {
+        if self.profile.clone_fails.hit(&mut self.rng) && self.rng.u8(0..4) == 0 {
+            // An earlier TC filter drops the template, so it is not counted.
+            return;
+        }
+        self.nodes[node].count_template();
+        let Ok((header, _)) = wire::parse(datagram) else { return };
+        let (op, view) = (header.last(), header.view());
+        let prepare = header.kind() == Some(Kind::Prepare);
+        let from = self.nodes[node].addr;
+        for peer in (0..self.profile.members).filter(|peer| header.targets.get() >> peer & 1 == 1) {
+            if peer == node {
+                continue;
+            }
+            if self.profile.clone_fails.hit(&mut self.rng) {
+                trace!(self, "r{node} clone for r{peer} fails, op {op}");
+                if prepare {
+                    self.nodes[node].miss(op, view, peer);
+                }
+                continue;
+            }
+            let frame = build(from, self.nodes[peer].addr, datagram);
+            self.send_frame(node, frame, true);
+        }
+    }
+}
+
+fn forge_header(header: &mut Header, rng: &mut fastrand::Rng, members: usize) {
+    for _ in 0..rng.u8(0..3) {
+        match rng.u8(0..8) {
+            0 => header.sender = rng.u8(0..members as u8 + 1),
+            1 => header.view = (header.view.get() + rng.u64(0..2)).into(),
+            2 => header.last = (header.last.get() + rng.u64(0..4)).into(),
+            3 => header.commit = (header.commit.get() + rng.u64(0..4)).into(),
+            4 => header.incarnation = rng.u32(0..4).into(),
+            5 => header.group = 2.into(),
+            6 => header.kind = rng.u8(0..5),
+            _ => header.round_tag = 1.into(),
+        }
+    }
+}
+
+fn destination(frame: &[u8]) -> Option<SocketAddr> {
+    let ip: [u8; 4] = frame.get(30..34)?.try_into().ok()?;
+    let port = u16::from_be_bytes(frame.get(36..38)?.try_into().ok()?);
+    Some((ip, port).into())
+}
+
+/// Returns the commit number in a leader's frame.
+fn claimed_commit(frame: &[u8]) -> Option<OpNumber> {
+    let header = header(frame)?;
+    matches!(header.kind(), Some(Kind::Prepare | Kind::Commit)).then(|| header.commit())
+}
+
+/// Summarises a message for the trace.
+pub(super) fn describe_message(body: &[u8]) -> String {
+    match Packet::parse(body) {
+        Ok(Packet::Request(r)) => format!("request {}/{}", r.client, r.request),
+        Ok(Packet::Reply(r)) => format!("reply {:?} to {}/{}", r.status, r.client, r.request),
+        Ok(Packet::Peer(bytes)) => match codec::decode(bytes) {
+            Ok(message) => {
+                let mut text = format!("{message:?}");
+                if text.len() > 300 {
+                    text.truncate(300);
+                    text.push_str(" ...");
+                }
+                text
+            }
+            Err(_) => "an unreadable peer message".into(),
+        },
+        _ => format!("a message of {} bytes", body.as_bytes().len()),
+    }
+}
+
+fn hash(bytes: &[u8]) -> u64 {
+    let mut hasher = WordHasher(0);
+    hasher.write(bytes);
+    hasher.finish()
+}

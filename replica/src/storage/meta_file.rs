@@ -1,0 +1,51 @@
+//! `past.json` and `starts.json`: this directory's incarnations and each peer's last known one, for rollback
+//! detection (D7). Older releases leave these files unchanged.
+
+use super::files::Files;
+use super::{Persisted, StorageError, checked};
+use crate::core::identity::{Entropy, Starts};
+use crate::core::{ReplicaMeta, is_replacement};
+
+pub(super) const FILE: &str = "past.json";
+pub(super) const STARTS_FILE: &str = "starts.json";
+
+const SCHEMA: u32 = 1;
+
+pub(super) fn read(files: &dyn Files) -> Result<ReplicaMeta, StorageError> {
+    let Some(mut meta) = checked::read::<ReplicaMeta>(files, FILE, SCHEMA)? else {
+        return Ok(ReplicaMeta::default());
+    };
+    meta.starts = checked::read(files, STARTS_FILE, SCHEMA)?.unwrap_or_default();
+    Ok(meta)
+}
+
+/// Durably records a new incarnation. `previous` is the previous one, or 0 at the first start.
+pub(super) fn begin_incarnation(
+    files: &dyn Files,
+    mut meta: ReplicaMeta,
+    previous: u32,
+    persisted: &Persisted,
+    entropy: Entropy,
+) -> Result<ReplicaMeta, StorageError> {
+    // A replacement that crashed before it wrote this file has not recorded its loss yet (D9).
+    let previous =
+        if is_replacement(persisted.born) && meta == ReplicaMeta::default() { 0 } else { previous };
+    if previous == 0 && is_replacement(persisted.born) {
+        // Discards the state of an interrupted first start.
+        meta = ReplicaMeta::default();
+        meta.mark_log_incomplete();
+    }
+    meta.record_incarnation(previous, persisted.incarnation);
+    meta.starts.record_start(entropy);
+    write(files, &meta)?;
+    Ok(meta)
+}
+
+pub(super) fn write(files: &dyn Files, meta: &ReplicaMeta) -> Result<(), StorageError> {
+    // The order matters: `starts.json` may mark a rollback as handled only once `past.json` records it.
+    checked::write(files, FILE, SCHEMA, meta)?;
+    match checked::read::<Starts>(files, STARTS_FILE, SCHEMA) {
+        Ok(Some(stored)) if stored == *meta.starts => Ok(()),
+        _ => checked::write(files, STARTS_FILE, SCHEMA, &meta.starts),
+    }
+}

@@ -1,0 +1,23 @@
+//! Decides which peer messages only voters may send or receive.
+
+use super::{PeerMessage, Refusal};
+
+impl PeerMessage {
+    /// Returns whether the sender must be a voter, and whether the receiver must be.
+    pub(crate) fn requires_voter(&self) -> [bool; 2] {
+        match self {
+            // A removed member may know none of the current voters.
+            Self::Refused { reason: Refusal::REMOVED | Refusal::REPEATED, .. } => [false; 2],
+            Self::Suspect { .. }
+            | Self::StartViewChange { .. }
+            | Self::DoViewChange { .. }
+            | Self::DoViewChangeAmong { .. } => [true; 2],
+            Self::RecoveryResponse { .. }
+            | Self::NotNormal { .. }
+            | Self::LogReport { .. }
+            | Self::Refused { .. } => [true, false],
+            Self::Recovery { .. } => [false, true],
+            _ => [false; 2],
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Starting, stopping and restarting nodes.
+
+use std::time::{Duration, Instant};
+
+use electrode_replica::client::session::Session;
+use electrode_replica::node::config::Durability;
+use electrode_replica::{Group, Node, OpenError, RawNode, RequestKind, Role, Stopped, Typed};
+
+use super::{Visits, WAIT_LIMIT, start, wait_until};
+
+#[test]
+fn application_panic_stops_only_that_member() {
+    let nodes = start::<Visits>(&Group::loopback(3).unwrap());
+    let mut watch = nodes[2].watch();
+    // `Visits` panics on a page named like the current thread, so only member 2 does.
+    assert_eq!(nodes[0].write("electrode-node-2".into()).wait(), Ok(1));
+    assert_eq!(nodes[0].write("home".into()).wait(), Ok(1));
+    let stopped = wait_until(&nodes[2], "it has panicked", |status| status.stopped.is_some());
+    assert_eq!((stopped.role, stopped.quorum, stopped.leader), (Role::Stopped, false, None));
+    let cause = nodes[2].clone().stop().wait().unwrap_err();
+    assert!(
+        matches!(&*cause, Stopped::Panicked { op, message } if *op > 0 && message.contains("a visit to")),
+        "{cause}"
+    );
+    while pollster::block_on(watch.changed()).is_some() {}
+    let refused = nodes[2].write("home".into()).wait().unwrap_err();
+    assert!(refused.to_string().starts_with("not applied: the node or client has stopped"), "{refused}");
+    assert!(refused.to_string().contains("a visit to"), "later calls report the cause: {refused}");
+    assert_eq!(format!("{refused:?}"), refused.to_string(), "`main` prints errors with Debug");
+    assert_eq!(nodes[1].write("home".into()).wait(), Ok(2), "the others go on");
+}
+
+#[test]
+fn status_reports_quorum_loss_and_recovery() {
+    let mut group = Group::loopback(3).unwrap();
+    // In `memory` mode, the group would not survive the restart of two members.
+    group.durability = Durability::Disk;
+    let directory = tempfile::tempdir().unwrap();
+    let member = |id: u8, first| {
+        let node = Node::<Visits>::builder(group.clone(), id).data_dir(directory.path().join(id.to_string()));
+        node.bootstrap(first).start().unwrap()
+    };
+    let first = member(0, true);
+    let others = [member(1, true), member(2, true)];
+    assert_eq!(first.write("home".into()).wait(), Ok(1));
+    let view = wait_until(&first, "it leads", |status| status.quorum && status.leader.is_some()).view;
+    drop(others);
+    wait_until(&first, "it is alone", |status| !status.quorum);
+    let _others = [member(1, false), member(2, false)];
+    let recovered = wait_until(&first, "they are back", |status| status.quorum);
+    assert!(recovered.view >= view && recovered.leader.is_some());
+    assert_eq!(first.write("home".into()).wait(), Ok(2));
+}
+
+#[test]
+fn disk_group_survives_full_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut group = Group::loopback(3).unwrap();
+    group.durability = Durability::Disk;
+    let start_all = |bootstrap| {
+        let start_one = |id: u8| {
+            let dir = directory.path().join(id.to_string());
+            Node::<Visits>::builder(group.clone(), id).data_dir(dir).bootstrap(bootstrap).start().unwrap()
+        };
+        [start_one(0), start_one(1), start_one(2)]
+    };
+    for round in 0..3 {
+        let nodes = start_all(round == 0);
+        for n in 1..=20 {
+            assert_eq!(nodes[n % 3].write("home".into()).wait(), Ok((20 * round + n) as u64));
+        }
+    }
+}
+
+#[test]
+fn start_errors_name_their_cause() {
+    let group = Group::loopback(3).unwrap();
+    let builder = |id| Node::<Visits>::builder(group.clone(), id);
+    assert!(matches!(builder(3).start(), Err(OpenError::NoSuchMember { id: 3, members: 3 })));
+    let empty = tempfile::tempdir().unwrap();
+    let lost = builder(0).data_dir(empty.path()).start().unwrap_err();
+    assert!(matches!(lost, OpenError::Storage(_)), "{lost}");
+    assert!(!lost.to_string().contains("--"), "the library names no flag: {lost}");
+    let mut on_disk = group.clone();
+    on_disk.durability = Durability::Disk;
+    let no_directory = Node::<Visits>::builder(on_disk, 0).start().unwrap_err();
+    assert!(matches!(no_directory, OpenError::NoDirectory(Durability::Disk)), "{no_directory}");
+    let _running = builder(1).start().unwrap();
+    assert!(matches!(builder(1).start(), Err(OpenError::Endpoint(_))), "two members at one address");
+    assert!(Group::loopback(0).is_err() && Group::loopback(33).is_err());
+}
+
+/// The command panics only on this thread, so the panic also shows that the driver ran inline.
+#[test]
+fn inline_panic_stops_node_but_not_caller() {
+    let node = RawNode::builder(Group::loopback(1).unwrap(), 0, || Typed(Visits::default())).start().unwrap();
+    let command = Typed::<Visits>::encode_command(&std::thread::current().name().unwrap().into()).unwrap();
+    let (transport, group) = node.local_transport();
+    let (mut client, since) = (transport.connect(), Instant::now());
+    while node.status().stopped.is_none() {
+        assert!(since.elapsed() < WAIT_LIMIT, "the driver never ran inline");
+        let mut session = Session::<()>::new(0);
+        session.begin_as(&group, RequestKind::Write, &command, Instant::now());
+        session.packets().for_each(|packet| client.send(packet));
+        transport.ring();
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    let stopped = node.join().wait().unwrap_err();
+    assert!(matches!(&*stopped, Stopped::Panicked { message, .. } if message.contains("a visit to")));
+}

@@ -1,0 +1,35 @@
+//! Names from earlier releases. They keep compiling, but the documentation hides them.
+//!
+//! Each submodule holds the aliases that one module of the crate re-exports. `scripts/api` checks them against the releases.
+
+use crate::command::Command;
+use crate::workload::BusyPoll;
+use crate::workload::batch_socket::BatchSocket;
+
+pub(crate) mod databases {
+    pub use crate::databases::keyspace_watch_name as name_of;
+}
+
+pub(crate) mod workload {
+    pub use crate::workload::BusyPoll as Look;
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl<'a> Command<'a> {
+    pub fn is_recent(command: &[u8]) -> bool { Self::is_version_gated(command) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl BusyPoll {
+    pub fn goes_on(&self) -> bool { self.should_continue() }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl BatchSocket {
+    pub fn apart(self) -> Self { self.without_gso() }
+    pub fn look_and_receive(&mut self) -> std::io::Result<usize> { self.receive_busy_polling() }
+    pub fn send_apart<'p>(&mut self, packets: impl Iterator<Item = &'p [u8]>) -> std::io::Result<()> { self.send_without_gso(packets) }
+}

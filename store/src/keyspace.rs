@@ -1,0 +1,126 @@
+//! One database: its pairs, an expiry index and a running digest.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use electrode_replica::digest::Chain;
+use inline_array::InlineArray;
+
+use super::key::KeyRef;
+use super::pair_map::PairMap;
+use super::pairs::{PAIR_OVERHEAD_BYTES, Pair};
+
+/// A flush of more pairs frees them on a background thread.
+const BACKGROUND_DROP_PAIRS: usize = 10_000;
+
+/// A database. `pairs` is copy-on-write, so taking a snapshot is cheap at any size.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Keyspace {
+    pub pairs: PairMap,
+    /// An order-independent hash of all pairs.
+    pub digest: u64,
+    /// The expiry index, derived from `pairs`.
+    pub deadlines: BTreeSet<(u64, InlineArray)>,
+    /// The number of pairs that have expired but have not been freed.
+    pub expired: usize,
+    /// The size of all pairs, including their nominal overhead.
+    pub bytes: u64,
+}
+
+impl Keyspace {
+    /// Returns the number of unexpired pairs.
+    pub fn len(&self) -> usize {
+        self.pairs.len() - self.expired
+    }
+
+    /// Returns the earliest deadline after `clock_ms`.
+    pub fn next_deadline(&self, clock_ms: u64) -> Option<u64> {
+        let (last, _) = self.deadlines.last()?;
+        let after = (clock_ms.saturating_add(1), InlineArray::default());
+        (*last > clock_ms).then(|| self.deadlines.range(after..).next().map(|(at, _)| *at))?
+    }
+
+    /// Counts and returns the keys that expired between `before` and `now`.
+    pub fn advance(&mut self, before: u64, now: u64) -> Vec<InlineArray> {
+        if self.deadlines.last().is_none_or(|(last, _)| *last <= before) {
+            return Vec::new();
+        }
+        let after = |ms: u64| (ms.saturating_add(1), InlineArray::default());
+        let expired = self.deadlines.range(after(before)..after(now)).map(|(_, key)| key.clone());
+        let expired: Vec<_> = expired.collect();
+        self.expired += expired.len();
+        expired
+    }
+
+    pub fn set(&mut self, name: KeyRef<'_>, value: &[u8], deadline_ms: Option<u64>, clock_ms: u64) {
+        let chain = Chain::seeded(0x6b65_7920_7661_6c75).bytes(name.bytes).bytes(value);
+        self.bytes += value.len() as u64;
+        let Some(pair) = self.pairs.get_mut(name) else {
+            let key = name.to_key();
+            self.bytes += key.bytes.len() as u64 + PAIR_OVERHEAD_BYTES;
+            self.index(&key.bytes, deadline_ms, clock_ms);
+            let pair = Pair { value: value.into(), deadline_ms, chain };
+            self.digest = self.digest.wrapping_add(pair.hash());
+            self.pairs.insert(key, pair);
+            return;
+        };
+        self.digest = self.digest.wrapping_sub(pair.hash());
+        self.bytes -= pair.value.len() as u64;
+        // Overwrite in place, unless a snapshot shares the value or its length changes.
+        match Arc::get_mut(&mut pair.value).filter(|old| old.len() == value.len()) {
+            Some(old) => old.copy_from_slice(value),
+            None => pair.value = value.into(),
+        }
+        pair.chain = chain;
+        let old = std::mem::replace(&mut pair.deadline_ms, deadline_ms);
+        self.digest = self.digest.wrapping_add(pair.hash());
+        self.reindex(name, old, deadline_ms, clock_ms);
+    }
+
+    /// Changes a pair's deadline without copying its value. Returns whether the pair exists.
+    pub fn update_deadline(&mut self, name: KeyRef<'_>, deadline_ms: Option<u64>, clock_ms: u64) -> bool {
+        let Some(pair) = self.pairs.get_mut(name) else { return false };
+        self.digest = self.digest.wrapping_sub(pair.hash());
+        let old = std::mem::replace(&mut pair.deadline_ms, deadline_ms);
+        self.digest = self.digest.wrapping_add(pair.hash());
+        self.reindex(name, old, deadline_ms, clock_ms);
+        true
+    }
+
+    pub fn remove(&mut self, name: KeyRef<'_>, clock_ms: u64) {
+        let Some((key, pair)) = self.pairs.remove(name) else { return };
+        self.digest = self.digest.wrapping_sub(pair.hash());
+        self.bytes -= (key.bytes.len() + pair.value.len()) as u64 + PAIR_OVERHEAD_BYTES;
+        self.unindex(&key.bytes, pair.deadline_ms, clock_ms);
+    }
+
+    /// Removes all pairs in bounded time.
+    pub fn clear(&mut self) {
+        let old = std::mem::take(self);
+        if old.pairs.len() > BACKGROUND_DROP_PAIRS {
+            // If spawning fails, the pairs are freed here.
+            let _ = std::thread::Builder::new().name("flush".into()).spawn(move || drop(old));
+        }
+    }
+
+    fn reindex(&mut self, name: KeyRef<'_>, old: Option<u64>, new: Option<u64>, clock_ms: u64) {
+        if old != new {
+            let (key, _) = self.pairs.get(name).expect("the pair exists");
+            let key = key.bytes.clone();
+            self.unindex(&key, old, clock_ms);
+            self.index(&key, new, clock_ms);
+        }
+    }
+
+    fn index(&mut self, key: &InlineArray, deadline_ms: Option<u64>, clock_ms: u64) {
+        let Some(at) = deadline_ms else { return };
+        self.deadlines.insert((at, key.clone()));
+        self.expired += usize::from(at <= clock_ms);
+    }
+
+    fn unindex(&mut self, key: &InlineArray, deadline_ms: Option<u64>, clock_ms: u64) {
+        let Some(at) = deadline_ms else { return };
+        self.deadlines.remove(&(at, key.clone()));
+        self.expired -= usize::from(at <= clock_ms);
+    }
+}
