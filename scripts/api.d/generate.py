@@ -6,7 +6,7 @@ import tomllib
 from collections.abc import Callable
 from pathlib import Path
 
-from rustdoc import Json, Release, Syntax, Unnameable, commas, tagged
+from rustdoc import Json, Release, Syntax, Unnameable, commas, is_hidden, tagged
 
 # Traits that stable Rust cannot name.
 UNSTABLE_TRAITS = {"Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"}
@@ -25,7 +25,9 @@ codegen-units = 4
 
 [dependencies]
 electrode = {{ path = "{tree}/electrode", features = ["fabric", "tokio"] }}
-electrode-replica.path = "{tree}/replica"
+electrode-raft.path = "{tree}/raft"
+electrode-replica = {{ path = "{tree}/replica", features = ["simulation"] }}
+electrode-store.path = "{tree}/store"
 paxos-demo.path = "{tree}/paxos-demo"
 """
 
@@ -50,7 +52,7 @@ class Checks:
         try:
             self.lines.append(f"const _: () = {{ {check()} }};")
         except Unnameable:
-            self.lines.append(f"// Unchecked, because it mentions a private or hidden item: {self.path} {name}")
+            self.lines.append(f"// Unchecked, because it mentions a private item: {self.path} {name}")
 
     def is_exhaustive(self, item: Json) -> bool:
         return not self.may_grow and "non_exhaustive" not in json.dumps(item["attrs"])
@@ -122,8 +124,14 @@ class Checks:
             if impl["trait"]["path"].split("::")[-1] not in UNSTABLE_TRAITS:
                 self.add(lambda: self.implements(impl), impl["trait"]["path"])
             return
-        syntax = Syntax(self.release, self.crate, self.syntax.eliding("'this").type(impl["for"]))
+        try:
+            syntax = Syntax(self.release, self.crate, self.syntax.eliding("'this").type(impl["for"]))
+        except Unnameable:
+            self.lines.append(f"// Unchecked, because it mentions a private item: an impl of {self.path}")
+            return
         for member in self.items(impl["items"]):
+            if is_hidden(member):
+                continue
             path, (kind, inner) = f"<{syntax.self_type}>::{member['name']}", tagged(member["inner"])
             if kind == "function":
                 self.add(lambda: self.function(syntax, path, inner, impl["generics"]), member["name"])
@@ -207,7 +215,7 @@ def main() -> None:
     foreign = (dependency(crate, released) for crate in sorted(release.foreign_crates))
     (args.out / "Cargo.toml").write_text(MANIFEST.format(tree=args.tree) + "".join(foreign))
     unchecked = sum(line.startswith("//") for line in lines)
-    print(f"{len(lines) - unchecked} checks; {unchecked} left out because they mention a private or hidden item")
+    print(f"{len(lines) - unchecked} checks; {unchecked} left out because they mention a private item")
 
 
 if __name__ == "__main__":

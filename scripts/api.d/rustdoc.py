@@ -13,6 +13,7 @@ PUBLIC_MODULES = {
     "std": {"atomic", "mpsc", "fd"},
     "bincode": {"error"},
     "imbl": {"shared_ptr"},
+    "raft_proto": {"eraftpb"},
     "serde": {"de", "ser"},
     "tokio": {"io", "net", "sync", "mpsc", "oneshot", "watch"},
     "zerocopy": {"little_endian", "big_endian"},
@@ -26,6 +27,10 @@ class Unnameable(Exception):
 def tagged(value: Json) -> tuple[str, Json]:
     """The name and the content of a serialised enum."""
     return (value, None) if isinstance(value, str) else next(iter(value.items()))
+
+
+def is_hidden(item: Json) -> bool:
+    return "doc(hidden)" in json.dumps(item["attrs"])
 
 
 def commas(parts: Iterable[str]) -> str:
@@ -45,9 +50,11 @@ class Release:
             if summary["crate_id"] == 0 and id in crate["index"]
         }
         self.public_paths: dict[tuple[str, ...], list[str]] = {}
+        # A hidden item is not checked, but the signature of a documented one can name it.
+        self.hidden_paths: dict[tuple[str, ...], list[str]] = {}
         for name, crate in self.crates.items():
-            for path, key in self.walk(name, self.key(crate, crate["root"])):
-                self.public_paths.setdefault(key, []).append(path)
+            for path, key, hidden in self.walk(name, self.key(crate, crate["root"]), False):
+                (self.hidden_paths if hidden else self.public_paths).setdefault(key, []).append(path)
 
     @staticmethod
     def key(crate: Json, id: int | str) -> tuple[str, ...]:
@@ -56,25 +63,29 @@ class Release:
             raise Unnameable
         return (summary["kind"], *summary["path"])
 
-    def walk(self, path: str, key: tuple[str, ...]) -> Iterator[tuple[str, tuple[str, ...]]]:
-        yield path, key
+    def walk(self, path: str, key: tuple[str, ...], hidden: bool) -> Iterator[tuple[str, tuple[str, ...], bool]]:
+        yield path, key, hidden
         if key[0] != "module":
             return
         crate, module = self.definitions[key]
         for id in module["inner"]["module"]["items"]:
             item = crate["index"][str(id)]
             target = item["inner"].get("use", item)
+            is_internal = hidden or is_hidden(item)
+            if is_internal and str(target["id"]) not in crate["paths"]:
+                continue
             inner_path = path if target.get("is_glob") else f"{path}::{target['name']}"
-            yield from self.walk(inner_path, self.key(crate, target["id"]))
+            yield from self.walk(inner_path, self.key(crate, target["id"]), is_internal)
 
     def name(self, crate: Json, id: int) -> str:
         key = self.key(crate, id)
         _, origin, *modules, name = key
         # The types of the generated skeleton are exported by no checked crate.
         if origin in self.crates or origin == "electrode_bpf":
-            if key not in self.public_paths:
+            paths = self.public_paths.get(key) or self.hidden_paths.get(key)
+            if not paths:
                 raise Unnameable
-            return self.public_paths[key][0]
+            return paths[0]
         origin = FACADES.get(origin, origin)
         prefix = [origin]
         if origin == "std":
