@@ -1,6 +1,7 @@
-"""Defines the tables for emulated links: this tree versus an earlier release, and versus etcd and openraft."""
+"""Defines the tables for emulated links: this tree alone, and versus etcd and openraft."""
 
 import statistics
+from collections.abc import Iterator
 
 from reports import THROUGHPUT, Json, ReportError, Rows, Series, number
 
@@ -51,24 +52,20 @@ def gain(unit: str, pairs: list[tuple[float, float]]) -> str:
     return f"**{text}**" if round(middle, 2) < 1 else text
 
 
-def link_metrics(old: list[Json], new: list[Json]) -> Rows:
-    for metric in dict.fromkeys(name for run in new + old for name in run):
-        sides = [[run[metric] for run in runs if metric in run] for runs in (old, new)]
+def link_metrics(runs: list[Json]) -> Iterator[str]:
+    for metric in dict.fromkeys(name for run in runs for name in run):
+        values = [run[metric] for run in runs if metric in run]
         if metric not in TOTALS:
-            pairs = [(ours[metric], theirs[metric]) for ours, theirs in zip(new, old) if metric in ours and metric in theirs]
-            yield [metric, *(number(statistics.median(values)) if values else "-" for values in sides), gain(metric, pairs)]
-        elif any(map(any, sides)):
-            before, after = map(sum, sides)
-            yield [f"{metric}, total", f"{before:,}", f"**{after:,}**" if after > before else f"{after:,}", "-"]
+            yield f"{metric}: {number(statistics.median(values))}"
+        elif any(values):
+            yield f"**{metric}: {sum(values):,}**"
 
 
 def links(series: Series) -> Rows:
-    reports = [series.report(step) for step in LINK_STEPS]
-    yield ["load", "RTT, ms", "metric", f"`{reports[0]['old']}`", f"`{series.commit}`", "gain"]
-    for report in reports:
-        for row, runs in report["rows"].items():
-            for line, cells in enumerate(link_metrics(runs["old"], runs["new"])):
-                yield [*(("", "") if line else LINK_LOADS[row]), *cells]
+    yield ["load", "RTT, ms", f"result at `{series.commit}`"]
+    for step in LINK_STEPS:
+        for row, runs in series.report(step)["rows"].items():
+            yield [*LINK_LOADS[row], "; ".join(link_metrics(runs["new"]))]
 
 
 def peers(series: Series) -> Rows:

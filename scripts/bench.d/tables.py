@@ -178,11 +178,11 @@ def redis(series: Series) -> Rows:
 
 
 def limiters(series: Series) -> Rows:
-    yield ["durability", "script", "scripts/s", "versus 0.1.1", "versus Redis", "longest wait, ms", "in 0.1.1, ms"]
+    yield ["durability", "script", "scripts/s", "versus Redis", "longest wait, ms"]
     for setting, runs in series.runs("scripts-limiters").group_by("durability", "script"):
-        new, old, server = (runs.where(system=system) for system in ["new", "old", "redis"])
-        waits = (number(max(each.samples("longest_wait_ms").values())) for each in [new, old])
-        yield [*setting, median(new), ratio(new, old), ratio(new, server), *waits]
+        new, server = (runs.where(system=system) for system in ["new", "redis"])
+        wait = number(max(new.samples("longest_wait_ms").values()))
+        yield [*setting, median(new), ratio(new, server), wait]
 
 
 # Marker name: the table, if there is one, and the steps whose commands follow it.
@@ -207,9 +207,9 @@ TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
     "etcd": (etcd, ["etcd"]),
     "redis": (redis, ["redis"]),
     "scripts-limiters": (limiters, ["scripts-limiters"]),
-    "links-matrix": (matrix.links, matrix.LINK_STEPS),
+    "links-matrix": (matrix.links, []),
     "peers-matrix": (matrix.peers, []),
-    "peers-disk": (matrix.raw_disk, matrix.PEER_STEPS),
+    "peers-disk": (matrix.raw_disk, []),
 }
 
 
