@@ -70,7 +70,7 @@ impl App for Queue {
     type Query = ();
     type Answer = Outcome;
     const MACHINE_ID: &'static str = "job-queue-example";
-    const ANSWER_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + 1024;
+    const RESPONSE_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + 1024;
 
     fn apply(&mut self, command: Command, at: At) -> Outcome {
         match command {

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 
 /// The default size limit of a write's response. Every member stores the last response of each session.
 pub const RESPONSE_BYTES_MAX: usize = 1024;
-/// The most that [`StateMachine::answer_bytes_max`] can allow. Snapshots limit each stored response to a little more.
+/// The most that [`StateMachine::response_bytes_max`] can allow. Snapshots limit each stored response to a little more.
 pub(crate) const LARGE_RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// The stack size of threads that run application code. It matches a main thread's, because serde recurses.
 pub(crate) const STACK_BYTES: usize = 8 << 20;
@@ -66,7 +66,7 @@ pub(crate) const STACK_BYTES: usize = 8 << 20;
 #[doc(alias = "FSM")]
 pub trait StateMachine: Send + 'static {
     /// Applies a command and writes its response to the empty buffer `response`. Every member replaces a
-    /// response longer than [`Self::answer_bytes_max`] with an empty one.
+    /// response longer than [`Self::response_bytes_max`] with an empty one.
     ///
     /// # Errors
     ///
@@ -77,8 +77,8 @@ pub trait StateMachine: Send + 'static {
     ///
     /// Each member keeps the latest 64 MiB of responses above `RESPONSE_BYTES_MAX` for retries, also in its snapshots. A retry of an older
     /// write gets an empty response. The divergence check does not cover such responses, and clients older than 0.1.2 cannot fetch them.
-    fn answer_bytes_max(&self) -> usize {
-        RESPONSE_BYTES_MAX
+    fn response_bytes_max(&self) -> usize {
+        self.answer_bytes_max()
     }
 
     /// Runs a read-only query and appends its response to `response`.
@@ -86,7 +86,7 @@ pub trait StateMachine: Send + 'static {
 
     /// Like [`Self::read`], for responses that depend on the current time, such as a remaining TTL. `time_ms` is this
     /// replica's estimate of the cluster time, and never earlier than the last op. The leader supplies a current one only
-    /// for queries that have an [`Self::ends_ms`].
+    /// for queries that have an [`Self::expires_at_ms`].
     fn read_at_time(&self, query: &[u8], _time_ms: u64, response: &mut Vec<u8>) {
         self.read(query, response);
     }
@@ -148,8 +148,8 @@ pub trait StateMachine: Send + 'static {
     /// leader logs it only once no such member can participate. For services that
     /// are released together with this crate.
     #[doc(hidden)]
-    fn is_recent(&self, _command: &[u8]) -> bool {
-        false
+    fn is_version_gated(&self, command: &[u8]) -> bool {
+        self.is_recent(command)
     }
 
     /// Returns the protocol version below which the group refuses this write or read. For services that are released together with this crate.
@@ -191,25 +191,23 @@ pub trait StateMachine: Send + 'static {
     /// expires; `None` means never. A query after that time waits for the next op to advance the machine's
     /// clock.
     #[doc(alias = "expiry")]
-    fn ends_ms(&self, _query: &[u8]) -> Option<u64> {
-        None
+    fn expires_at_ms(&self, query: &[u8]) -> Option<u64> {
+        self.ends_ms(query)
     }
 
-    /// Returns a query's key in the kernel read cache. [`Self::changes`] must list that key for every command
+    /// Returns a query's key in the kernel read cache. [`Self::invalidations`] must list that key for every command
     /// that changes the response.
     ///
     /// `None` leaves the query uncached, which is required if its response depends on several keys.
-    #[doc(alias = "cache_key")]
-    fn ground(&self, _query: &[u8]) -> Option<CacheKey> {
-        None
+    fn cache_key(&self, query: &[u8]) -> Option<CacheKey> {
+        self.ground(query)
     }
 
     /// Lists the cache keys that a command invalidates. Called just before the command is applied, and only
     /// if the cache is in use. For changes made by [`Self::advance`], set an expiry time with
-    /// [`CacheKey::until_ms`] instead.
-    #[doc(alias = "invalidations")]
-    fn changes(&self, _command: &[u8], changes: &mut Invalidations) {
-        changes.everything();
+    /// [`CacheKey::until_ms`] instead. The default invalidates all keys.
+    fn invalidations(&self, command: &[u8], invalidations: &mut Invalidations) {
+        self.changes(command, invalidations);
     }
 
     /// Returns the state's size and digest. Called after every op, so it must not scan the state.
@@ -239,6 +237,33 @@ pub trait StateMachine: Send + 'static {
     fn recognizes_command(&self, _command: &[u8]) -> bool {
         true
     }
+
+    // The names of earlier releases. Their successors call them by default, so existing implementations keep working.
+
+    #[doc(hidden)]
+    fn answer_bytes_max(&self) -> usize {
+        RESPONSE_BYTES_MAX
+    }
+
+    #[doc(hidden)]
+    fn is_recent(&self, _command: &[u8]) -> bool {
+        false
+    }
+
+    #[doc(hidden)]
+    fn ends_ms(&self, _query: &[u8]) -> Option<u64> {
+        None
+    }
+
+    #[doc(hidden)]
+    fn ground(&self, _query: &[u8]) -> Option<CacheKey> {
+        None
+    }
+
+    #[doc(hidden)]
+    fn changes(&self, _command: &[u8], invalidations: &mut Invalidations) {
+        invalidations.everything();
+    }
 }
 
 /// Advances a machine to an op and fires its timer if that is due. Returns whether it fired.
@@ -251,10 +276,10 @@ pub(crate) fn begin_op(machine: &mut impl StateMachine, at: At) -> bool {
     is_due
 }
 
-/// Calls [`StateMachine::ends_ms`]. After a panic the response counts as expired, which is always safe.
+/// Calls [`StateMachine::expires_at_ms`]. After a panic the response counts as expired, which is always safe.
 #[inline]
 pub(crate) fn expiry_ms(machine: &impl StateMachine, query: &[u8]) -> Option<u64> {
-    guarded(|| machine.ends_ms(query)).unwrap_or(Some(0))
+    guarded(|| machine.expires_at_ms(query)).unwrap_or(Some(0))
 }
 
 /// A command's log position and cluster time, which are the same on every member.
@@ -531,8 +556,8 @@ impl StateMachine for Box<dyn StateMachine> {
         (**self).check(request, kind)
     }
 
-    fn is_recent(&self, command: &[u8]) -> bool {
-        (**self).is_recent(command)
+    fn is_version_gated(&self, command: &[u8]) -> bool {
+        (**self).is_version_gated(command)
     }
 
     fn required_protocol_version(&self, request: &[u8]) -> u8 {
@@ -567,20 +592,20 @@ impl StateMachine for Box<dyn StateMachine> {
         (**self).on_timer(at);
     }
 
-    fn answer_bytes_max(&self) -> usize {
-        (**self).answer_bytes_max()
+    fn response_bytes_max(&self) -> usize {
+        (**self).response_bytes_max()
     }
 
-    fn ends_ms(&self, query: &[u8]) -> Option<u64> {
-        (**self).ends_ms(query)
+    fn expires_at_ms(&self, query: &[u8]) -> Option<u64> {
+        (**self).expires_at_ms(query)
     }
 
-    fn ground(&self, query: &[u8]) -> Option<CacheKey> {
-        (**self).ground(query)
+    fn cache_key(&self, query: &[u8]) -> Option<CacheKey> {
+        (**self).cache_key(query)
     }
 
-    fn changes(&self, command: &[u8], changes: &mut Invalidations) {
-        (**self).changes(command, changes);
+    fn invalidations(&self, command: &[u8], invalidations: &mut Invalidations) {
+        (**self).invalidations(command, invalidations);
     }
 
     fn stats(&self) -> Stats {
@@ -593,6 +618,27 @@ impl StateMachine for Box<dyn StateMachine> {
 
     fn recognizes_command(&self, command: &[u8]) -> bool {
         (**self).recognizes_command(command)
+    }
+
+    // Wrappers written for earlier releases forward only the old names.
+    fn answer_bytes_max(&self) -> usize {
+        self.response_bytes_max()
+    }
+
+    fn is_recent(&self, command: &[u8]) -> bool {
+        self.is_version_gated(command)
+    }
+
+    fn ends_ms(&self, query: &[u8]) -> Option<u64> {
+        self.expires_at_ms(query)
+    }
+
+    fn ground(&self, query: &[u8]) -> Option<CacheKey> {
+        self.cache_key(query)
+    }
+
+    fn changes(&self, command: &[u8], invalidations: &mut Invalidations) {
+        self.invalidations(command, invalidations);
     }
 }
 
@@ -637,7 +683,7 @@ impl<M> Clone for Factory<M> {
 
 impl<M> fmt::Debug for Factory<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Maker")
+        f.write_str("Factory")
     }
 }
 

@@ -88,12 +88,12 @@ impl StateMachine for Store {
         self.1 = at.time_ms();
     }
 
-    fn ends_ms(&self, query: &[u8]) -> Option<u64> {
+    fn expires_at_ms(&self, query: &[u8]) -> Option<u64> {
         matches!(Command::parse(query), Some(Command::Get { key: EXPIRING_KEY }))
             .then_some((self.1 / 20 + 1) * 20)
     }
 
-    fn ground(&self, query: &[u8]) -> Option<CacheKey> {
+    fn cache_key(&self, query: &[u8]) -> Option<CacheKey> {
         match Command::parse(query) {
             Some(Command::Get { key }) => Some(CacheKey::new(key)),
             _ => None,
@@ -142,7 +142,7 @@ impl StateMachine for Store {
         }
     }
 
-    fn is_recent(&self, command: &[u8]) -> bool {
+    fn is_version_gated(&self, command: &[u8]) -> bool {
         matches!(Command::parse(command), Some(Command::GatedSet { .. }))
     }
 

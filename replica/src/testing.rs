@@ -89,10 +89,10 @@ pub fn assert_deterministic<A: App>(commands: impl IntoIterator<Item = A::Comman
     }
 }
 
-/// Checks that [`App::changes`] misses no cache invalidation.
+/// Checks that [`App::invalidations`] misses no cache invalidation.
 ///
 /// Applies `commands` and runs all `queries` after each one. A response must stay the same unless its cache
-/// key ([`App::ground`]) was invalidated.
+/// key ([`App::cache_key`]) was invalidated.
 ///
 /// # Panics
 ///
@@ -116,13 +116,13 @@ pub fn assert_invalidations<A: App>(
     let read = |state: &Typed<A>, query: &[u8]| {
         let mut response = Vec::new();
         state.read(query, &mut response);
-        (state.ground(query).map(CacheKey::to_endpoint_key), response)
+        (state.cache_key(query).map(CacheKey::to_endpoint_key), response)
     };
     for (number, command) in (1..).zip(commands) {
         let command = Typed::<A>::encode_command(&command).expect("cannot encode a command");
         let before: Vec<_> = queries.iter().map(|query| read(&state, query)).collect();
         let mut invalidations = Invalidations::default();
-        state.changes(&command, &mut invalidations);
+        state.invalidations(&command, &mut invalidations);
         invalidations.all |= state.next_timer_ms().is_some_and(|due| due <= TIME_MS + number as u64);
         apply(&mut state, number, &command);
         for (query, (key, response)) in queries.iter().zip(before) {
@@ -328,12 +328,12 @@ mod tests {
         fn read(&self, name: String) -> u64 {
             self.0.get(&name).copied().unwrap_or(0)
         }
-        fn ground(&self, name: &String) -> Option<CacheKey> {
+        fn cache_key(&self, name: &String) -> Option<CacheKey> {
             Some(CacheKey::new(name.as_bytes()))
         }
-        fn changes(name: &String, changes: &mut Invalidations) {
+        fn invalidations(name: &String, invalidations: &mut Invalidations) {
             if INVALIDATES {
-                changes.key(name.as_bytes());
+                invalidations.key(name.as_bytes());
             }
         }
     }

@@ -115,7 +115,7 @@ impl StateMachine for KvStore {
         }
     }
 
-    fn is_recent(&self, command: &[u8]) -> bool {
+    fn is_version_gated(&self, command: &[u8]) -> bool {
         Command::is_version_gated(command) || ScriptCommand::is_script_command(command)
     }
 
@@ -142,17 +142,17 @@ impl StateMachine for KvStore {
         KvStore::advance(self, at.time_ms());
     }
 
-    fn ends_ms(&self, query: &[u8]) -> Option<u64> {
+    fn expires_at_ms(&self, query: &[u8]) -> Option<u64> {
         self.result_deadline(query)
     }
 
-    fn ground(&self, query: &[u8]) -> Option<CacheKey> {
+    fn cache_key(&self, query: &[u8]) -> Option<CacheKey> {
         self.cache_key_of(query)
     }
 
-    fn changes(&self, command: &[u8], changes: &mut Invalidations) {
+    fn invalidations(&self, command: &[u8], invalidations: &mut Invalidations) {
         if let Ok(command) = Command::parse(unwrapped(command)) {
-            command.invalidate(changes);
+            command.invalidate(invalidations);
         }
     }
 
@@ -166,6 +166,23 @@ impl StateMachine for KvStore {
 
     fn stats(&self) -> Stats {
         Stats { bytes: Some(self.memory_bytes()), items: Some(self.len() as u64), digest: self.contents() }
+    }
+
+    // Wrappers written for earlier releases forward only the old names.
+    fn is_recent(&self, command: &[u8]) -> bool {
+        self.is_version_gated(command)
+    }
+
+    fn ends_ms(&self, query: &[u8]) -> Option<u64> {
+        self.expires_at_ms(query)
+    }
+
+    fn ground(&self, query: &[u8]) -> Option<CacheKey> {
+        self.cache_key(query)
+    }
+
+    fn changes(&self, command: &[u8], invalidations: &mut Invalidations) {
+        self.invalidations(command, invalidations);
     }
 }
 

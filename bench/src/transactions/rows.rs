@@ -93,12 +93,12 @@ impl App for Rows {
         }
     }
 
-    fn ground(&self, query: &Query) -> Option<CacheKey> {
+    fn cache_key(&self, query: &Query) -> Option<CacheKey> {
         let Query::Row(key) = query else { return None };
         Some(CacheKey::new(&key.to_le_bytes()))
     }
 
-    fn changes(commit: &Commit, changes: &mut Invalidations) {
-        commit.writes.iter().for_each(|(key, _)| changes.key(&key.to_le_bytes()));
+    fn invalidations(commit: &Commit, invalidations: &mut Invalidations) {
+        commit.writes.iter().for_each(|(key, _)| invalidations.key(&key.to_le_bytes()));
     }
 }

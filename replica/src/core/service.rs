@@ -98,13 +98,14 @@ impl<M: StateMachine> Service<M> {
             Some(command) if !entry.is_no_op() && voters.is_none() && address.is_none() => {
                 clients.commit(entry.client, entry.request, |response| {
                     if let Some(invalidations) = invalidations
-                        && catch_unwind(AssertUnwindSafe(|| machine.changes(command, invalidations))).is_err()
+                        && catch_unwind(AssertUnwindSafe(|| machine.invalidations(command, invalidations)))
+                            .is_err()
                     {
                         invalidations.everything();
                     }
                     outcome = machine.apply(command, at, response);
                     if response.len() > RESPONSE_BYTES_MAX
-                        && response.len() > machine.answer_bytes_max().min(LARGE_RESPONSE_BYTES_MAX)
+                        && response.len() > machine.response_bytes_max().min(LARGE_RESPONSE_BYTES_MAX)
                     {
                         *response = Vec::new();
                     }
@@ -158,7 +159,7 @@ impl<M: StateMachine> Service<M> {
 
     /// Returns the cache key of a query, or `None` if it has none or the state machine panics.
     pub(crate) fn try_cache_key(&self, command: &[u8]) -> Option<CacheKey> {
-        catch_unwind(AssertUnwindSafe(|| self.machine.ground(command))).ok().flatten()
+        catch_unwind(AssertUnwindSafe(|| self.machine.cache_key(command))).ok().flatten()
     }
 
     /// Returns a copy of the state, whose last op is `applied`. Takes about a millisecond, regardless of the state's size.
@@ -431,7 +432,7 @@ mod tests {
             type Command = usize;
             type Query = ();
             type Answer = String;
-            const ANSWER_BYTES_MAX: usize = LIMIT;
+            const RESPONSE_BYTES_MAX: usize = LIMIT;
             fn apply(&mut self, bytes: usize, _: At) -> String {
                 "x".repeat(bytes)
             }

@@ -170,7 +170,7 @@ impl<N> Builder<N> {
     }
 
     /// Enables the kernel read cache, from which the leader serves repeated queries of clients in other
-    /// processes. The application must supply cache keys ([`App::ground`](crate::App::ground)). The cache
+    /// processes. The application must supply cache keys ([`App::cache_key`](crate::App::cache_key)). The cache
     /// takes 6 MiB of locked memory.
     #[doc(alias = "kernel_reads")]
     #[must_use]

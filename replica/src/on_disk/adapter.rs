@@ -221,7 +221,7 @@ impl OnDisk {
             return Ok(());
         }
         self.machine_mut()?.apply(command, at, response)?;
-        if response.len() > self.answer_bytes_max().clamp(RESPONSE_BYTES_MAX, LARGE_RESPONSE_BYTES_MAX) {
+        if response.len() > self.response_bytes_max().clamp(RESPONSE_BYTES_MAX, LARGE_RESPONSE_BYTES_MAX) {
             *response = Vec::new();
         }
         record::push_entry(self.batch.get_or_insert_default(), command, at, response);
@@ -318,7 +318,7 @@ impl StateMachine for OnDisk {
         self.machine()?.check(request, kind)
     }
 
-    fn answer_bytes_max(&self) -> usize {
+    fn response_bytes_max(&self) -> usize {
         self.machine().map_or(RESPONSE_BYTES_MAX, DiskStateMachine::response_bytes_max)
     }
 
@@ -349,6 +349,11 @@ impl StateMachine for OnDisk {
 
     fn as_on_disk(&mut self) -> Option<&mut OnDisk> {
         Some(self)
+    }
+
+    // Wrappers written for earlier releases forward only the old names.
+    fn answer_bytes_max(&self) -> usize {
+        self.response_bytes_max()
     }
 }
 

@@ -100,7 +100,7 @@ pub trait DiskStateMachine: Any + Send {
         Some(kind)
     }
 
-    /// See [`StateMachine::answer_bytes_max`](crate::StateMachine::answer_bytes_max).
+    /// See [`StateMachine::response_bytes_max`](crate::StateMachine::response_bytes_max).
     fn response_bytes_max(&self) -> usize {
         RESPONSE_BYTES_MAX
     }

@@ -18,7 +18,7 @@ pub trait DiskApp: Api + Send + Sized {
     /// The name that data directories and backups record. Never change it.
     const NAME: &'static str;
 
-    /// See [`App::ANSWER_BYTES_MAX`](crate::App::ANSWER_BYTES_MAX).
+    /// See [`App::RESPONSE_BYTES_MAX`](crate::App::RESPONSE_BYTES_MAX).
     const RESPONSE_BYTES_MAX: usize = RESPONSE_BYTES_MAX;
 
     /// Applies a command within the current batch. An error stops the member.

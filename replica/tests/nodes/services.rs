@@ -97,7 +97,7 @@ fn long_responses_reach_the_caller_and_survive_the_leader() {
         type Command = String;
         type Query = ();
         type Answer = String;
-        const ANSWER_BYTES_MAX: usize = 200_000;
+        const RESPONSE_BYTES_MAX: usize = 200_000;
         fn apply(&mut self, text: String, _: At) -> String {
             std::mem::replace(&mut self.0, text)
         }

@@ -52,14 +52,14 @@ impl<const BUG: u8> App for Bank<BUG> {
         if BUG == UNSAVED_FIELD { self.transfers } else { self.balances[account] }
     }
 
-    fn ground(&self, account: &usize) -> Option<CacheKey> {
+    fn cache_key(&self, account: &usize) -> Option<CacheKey> {
         (BUG != UNSAVED_FIELD).then(|| CacheKey::new(&[*account as u8]))
     }
 
-    fn changes(transfer: &Transfer, changes: &mut Invalidations) {
-        changes.key(&[transfer.from as u8]);
+    fn invalidations(transfer: &Transfer, invalidations: &mut Invalidations) {
+        invalidations.key(&[transfer.from as u8]);
         if BUG != STALE_CACHE {
-            changes.key(&[transfer.to as u8]);
+            invalidations.key(&[transfer.to as u8]);
         }
     }
 }

@@ -115,11 +115,11 @@ fn the_oldest_scripts_are_evicted() {
 fn the_leader_treats_a_finish_like_its_commit() {
     let (store, finish) = (KvStore::default().with_bytes_max(10), finish_command(1, &Watched::default()));
     let (mut invalidations, mut expected) = (Invalidations::default(), Invalidations::default());
-    store.changes(&finish, &mut invalidations);
+    store.invalidations(&finish, &mut invalidations);
     expected.key(b"k");
     assert_eq!(invalidations, expected);
     assert!(store.grows(&finish) && !store.has_room_for(&finish, 0));
-    assert!(store.is_recent(&finish) && store.required_protocol_version(&finish) == 3);
+    assert!(store.is_version_gated(&finish) && store.required_protocol_version(&finish) == 3);
     assert_eq!(store.check(&finish, RequestKind::Read), None);
 }
 

@@ -48,7 +48,7 @@ impl<M: StateMachine> Replica<M> {
 
     fn admit_write(&mut self, caller: Caller, command: &[u8], conditions: Option<&Conditions>) -> Admission {
         if !self.state.view_version().has_gated_writes()
-            && self.ctx.catch_panic(|| self.executor.idle_service().machine().is_recent(command))
+            && self.ctx.catch_panic(|| self.executor.idle_service().machine().is_version_gated(command))
                 != Some(false)
         {
             self.upgrade_for(caller);

@@ -93,8 +93,9 @@ impl QuorumReads {
             && caller.request & (READ | LOCAL) == READ
             && ctx.now >= self.paused_until
             && self.count < ctx.config.window_ops
-            && ctx.catch_panic(|| super::is_query(machine, state, query) && machine.ends_ms(query).is_none())
-                == Some(true);
+            && ctx.catch_panic(|| {
+                super::is_query(machine, state, query) && machine.expires_at_ms(query).is_none()
+            }) == Some(true);
         if accepts {
             let sent = self.open.as_mut().filter(|_| ctx.planted(Plant::P28));
             sent.map_or(&mut self.queued, |open| &mut open.reads).push((caller, ctx.payloads.copy(query)));

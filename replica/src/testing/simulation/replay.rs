@@ -200,7 +200,7 @@ impl<'a, M: StateMachine> Replay<'a, M> {
         let call = &self.calls[index];
         Err(match self.open_reads.get(&index) {
             Some((op, expected)) => format!(
-                "the query {}. {CAUSES} Does `changes` list every cache key?",
+                "the query {}. {CAUSES} Does `invalidations` list every cache key?",
                 self.mismatch(call, *op, expected)
             ),
             None => format!(

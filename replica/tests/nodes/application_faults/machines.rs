@@ -225,7 +225,7 @@ impl StateMachine for Raw {
         self.0.try_call("raw has_room_for").is_ok()
     }
 
-    fn ends_ms(&self, _: &[u8]) -> Option<u64> {
+    fn expires_at_ms(&self, _: &[u8]) -> Option<u64> {
         self.0.call("raw ends_ms");
         None
     }
