@@ -4,17 +4,18 @@
 //! an application can add a variant or a field with a default. A member that meets an unknown field or
 //! variant reports it and stops.
 
+pub(crate) mod api;
 mod image;
+pub(crate) mod on_disk;
 
 use std::io::Read;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::api;
+use crate::machine::state_digest::StateDigest;
 use crate::packed::{is_shallow, skip_value, unpack_slice};
 pub use crate::packed::{pack, unpack};
-use crate::state_digest::StateDigest;
 
 use crate::machine::{
     At, CacheKey, Halt, Image, Invalidations, RequestKind, RestoreError, StateMachine, Stats,
@@ -191,7 +192,7 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     // The names of earlier releases. Their successors use them by default, so existing implementations keep working.
 
     #[doc(hidden)]
-    const ANSWER_BYTES_MAX: usize = crate::RESPONSE_BYTES_MAX;
+    const ANSWER_BYTES_MAX: usize = crate::machine::RESPONSE_BYTES_MAX;
 
     #[doc(hidden)]
     fn ground(&self, _query: &Self::Query) -> Option<CacheKey> {

@@ -3,6 +3,7 @@
 //! An invalid file is rejected as a whole, with the line and the reason. Unknown keys are errors, so that a
 //! misspelt setting is not silently ignored.
 
+mod durability;
 mod file;
 pub(crate) mod group;
 pub(crate) mod hosts;
@@ -20,15 +21,16 @@ use std::time::Duration;
 use electrode::abi;
 use serde::{Deserialize, Serialize};
 
+pub use self::durability::Durability;
 pub use self::hosts::HostNames;
-pub use crate::core::batcher::Batching;
-pub use crate::storage::Durability;
 pub use electrode::config::Offloads as OffloadChoice;
 
 pub(crate) use self::file::timeout_fields;
 use crate::machine::RESPONSE_BYTES_MAX;
 use crate::wire::message::COMMAND_OVERHEAD;
 
+/// Ops that may be in flight by default.
+pub const WINDOW_OPS: u64 = 4096;
 /// Default number of log slots. With [`PAYLOAD_BYTES_MAX_DEFAULT`], they take just under 24 MiB per replica.
 pub const LOG_SLOTS_DEFAULT: u32 = 16_384;
 /// Default payload capacity of a log slot, which fills an MTU of 1500 over IPv4.
@@ -59,6 +61,17 @@ pub const STATE_BYTES_MIN: u64 = 4 << 20;
 
 /// Maximum payload over IPv6, whose header is 20 bytes longer than IPv4's.
 pub const PAYLOAD_BYTES_MAX_IPV6: u32 = PAYLOAD_BYTES_MAX_DEFAULT - 20;
+
+/// How many requests share a Prepare.
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Batching {
+    /// One request per Prepare, as in the paper.
+    One,
+    /// As many as are waiting when the pipeline has room.
+    #[default]
+    Auto,
+}
 
 /// Timeouts in milliseconds.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -296,7 +309,7 @@ impl ClusterConfig {
 
     /// Returns the limit on ops in flight. It is below the number of round slots, which are indexed by op (L1).
     pub fn window_ops(&self) -> u64 {
-        crate::core::WINDOW_OPS.min(u64::from(self.quorum_window) / 2)
+        WINDOW_OPS.min(u64::from(self.quorum_window) / 2)
     }
 
     /// Reads and validates a file. A host name that does not resolve gets the unspecified address, because a

@@ -18,7 +18,6 @@
 //! | [`DiskApp`], [`Api`], [`Node::on_disk`], [`DiskStateMachine`] | state that lives in files, such as an embedded database |
 //! | [`testing`] | check determinism and cache invalidation; simulate a cluster with faults |
 
-mod api;
 mod app;
 mod backup;
 #[doc(hidden)]
@@ -30,33 +29,37 @@ pub mod core;
 #[doc(hidden)]
 pub mod digest;
 mod error_debug;
+#[cfg(test)]
+mod layering;
 mod machine;
 mod machine_id;
 #[doc(hidden)]
 pub mod node;
-mod on_disk;
 mod packed;
 mod platform;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod simulate;
-mod state_digest;
 #[doc(hidden)]
 pub mod storage;
 #[cfg(test)]
 mod test_store;
 pub mod testing;
+mod util;
 #[doc(hidden)]
 pub mod wire;
 
 pub use self::core::status::RoleName;
-pub use api::{Api, Encoding};
+pub use app::api::{Api, Encoding};
+pub use app::on_disk::{DiskApp, TypedDisk};
 pub use app::{App, Typed, pack, unpack};
 pub use backup::{Backup, BackupError, BackupInfo, BackupSource};
 pub use client::membership::{Change, Member, Membership, MembershipError, Recovery, RecoveryError};
 pub use client::{Call, Client, RawClient, Reason, Ticket, WriteError, Writer};
 pub use config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts};
 pub use electrode::Choice;
+pub use machine::on_disk::{Batch, DiskStateMachine, MachineError, OnDisk};
+pub use machine::state_digest::{StateDigest, StateHasher};
 pub use machine::{
     At, CacheKey, Factory, Halt, Image, Invalidations, RESPONSE_BYTES_MAX, RequestKind, RestoreError,
     StateMachine, Stats,
@@ -65,8 +68,6 @@ pub use node::driver::{DriverError, Notice, Remedy};
 pub use node::opening::OpenError;
 pub use node::{Admin, Health, NotSafe, Probes, ReloadError, TransferError};
 pub use node::{Builder, Group, Node, RawNode, Role, StartMode, Startup, Status, Stopped, Watch};
-pub use on_disk::{Batch, DiskApp, DiskStateMachine, MachineError, OnDisk, TypedDisk};
-pub use state_digest::{StateDigest, StateHasher};
 pub use storage::StorageError;
 pub use wire::log_report::{LogReport, LogState};
 

@@ -1,8 +1,11 @@
 //! The byte-level [`StateMachine`] trait and its supporting types. Most services implement the typed [`App`](crate::App) instead.
 
+pub(crate) mod on_disk;
+pub(crate) mod state_digest;
+
+use self::on_disk::{MachineError, OnDisk};
+use self::state_digest::StateDigest;
 use crate::digest::Chain;
-use crate::on_disk::MachineError;
-use crate::state_digest::StateDigest;
 use electrode::endpoint::Validity;
 use std::any::Any;
 use std::fmt;
@@ -229,7 +232,7 @@ pub trait StateMachine: Send + 'static {
 
     /// The adapter of a [`DiskStateMachine`](crate::DiskStateMachine), if this is one.
     #[doc(hidden)]
-    fn as_on_disk(&mut self) -> Option<&mut crate::OnDisk> {
+    fn as_on_disk(&mut self) -> Option<&mut OnDisk> {
         None
     }
 
@@ -523,7 +526,7 @@ impl StateMachine for Box<dyn StateMachine> {
         (**self).app_state()
     }
 
-    fn as_on_disk(&mut self) -> Option<&mut crate::OnDisk> {
+    fn as_on_disk(&mut self) -> Option<&mut OnDisk> {
         (**self).as_on_disk()
     }
 

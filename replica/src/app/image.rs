@@ -9,9 +9,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::{App, pack, unpack};
-use crate::core::snapshot::ChunkWriter;
+use crate::machine::state_digest::StateDigest;
 use crate::machine::{Image, panic_message};
-use crate::state_digest::StateDigest;
+use crate::util::ChunkWriter;
 
 /// How much the applying thread encodes: about a millisecond of work.
 const PREFIX_BYTES: usize = 128 << 10;

@@ -14,15 +14,16 @@ use super::replay::replay;
 use super::{Backup, BackupError, BackupInfo};
 use crate::client::copy::{CopyError, stream_state};
 use crate::client::membership::Membership;
+use crate::client::node_status::NodeStatus;
 use crate::client::session::Group;
 use crate::client::socket::open_socket;
-use crate::config::{ClusterConfig, Durability};
+use crate::client::status_client::{RESPONSE_TIMEOUT, StatusClient, backup_donor, backup_donors};
+use crate::config::{self, ClusterConfig, Durability};
 use crate::core::snapshot::encoded::Summary;
 use crate::core::snapshot::{Measured, Snapshot};
 use crate::machine::{StateMachine, guarded};
-use crate::node::process::NodeStatus;
-use crate::node::status_client::{RESPONSE_TIMEOUT, StatusClient, backup_donor, backup_donors};
-use crate::{machine_id, storage};
+use crate::machine_id;
+use crate::storage;
 
 /// How long to wait for the members' current addresses. Release 0.1.0 never reports them.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(200);
@@ -63,7 +64,7 @@ impl BackupSource {
     /// # Errors
     ///
     /// [`BackupError::NoLeader`] without a quorum or during an election, and [`BackupError::Empty`] before the group's first op.
-    pub fn group(config: &crate::Group) -> Result<Self, BackupError> {
+    pub fn group(config: &config::group::Group) -> Result<Self, BackupError> {
         Self::from_group(discover(config)?)
     }
 
@@ -82,7 +83,7 @@ impl BackupSource {
     /// # Errors
     ///
     /// Fails if the member does not exist, does not respond or has applied nothing.
-    pub fn member(config: &crate::Group, id: u8) -> Result<Self, BackupError> {
+    pub fn member(config: &config::group::Group, id: u8) -> Result<Self, BackupError> {
         let group = discover(config)?;
         let statuses = statuses(&group)?;
         let divergence = divergence(&statuses);
@@ -111,7 +112,7 @@ impl BackupSource {
     /// [`BackupError::Storage`] if the directory is in use, has durability `memory`, or belongs to another member, group or machine.
     /// Also fails if it holds no op, or if `machine` cannot decode its contents.
     pub fn data_dir(
-        config: &crate::Group,
+        config: &config::group::Group,
         id: u8,
         dir: impl AsRef<Path>,
         kernel_logs: Option<&Path>,

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{JoinHandle, ThreadId};
 use std::time::Instant;
 
@@ -15,15 +15,11 @@ use super::doorbell::{Doorbell, Listener};
 use super::packets::Packets;
 use super::{Reason, Ticket, WriteError};
 use crate::machine::RequestKind;
+pub(crate) use crate::util::lock;
 
 /// Requests that the consumer takes between two polls of the network.
 const BURST: usize = 64;
 const THREAD_ENDED: &str = "its thread has exited";
-
-/// Locks a mutex whose data stays valid if a holder panics.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// State shared by the writes of one [`Writer`](super::Writer).
 #[derive(Debug, Default)]

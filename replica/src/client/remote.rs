@@ -17,7 +17,7 @@ use super::read_batch::ReadBatcher;
 use super::session::Group as Members;
 use super::socket::{is_transient, open_socket};
 use super::{Call, Reason, Ticket, WriteError, Writer, requests};
-use crate::api::Api;
+use crate::app::api::Api;
 use crate::config::group::Group;
 use crate::machine::RequestKind;
 

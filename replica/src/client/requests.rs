@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::queue::Queue;
 use super::{Call, Reason, Ticket, WriteError};
-use crate::api::{self, Api};
+use crate::app::api::{self, Api};
 use crate::machine::{RequestKind, guarded};
 
 /// Submits a write. With a ticket, it is applied at most once even across restarts of the caller.

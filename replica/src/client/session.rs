@@ -27,7 +27,6 @@ mod timer;
 mod transfer;
 mod upload;
 
-use std::hash::{BuildHasher, Hasher};
 use std::marker::PhantomData;
 use std::time::{Duration, Instant};
 
@@ -45,15 +44,10 @@ use crate::wire::message::{ClientRequest, LOCAL, Packet, READ, WINDOW_FRAGMENTS,
 use electrode::abi::HEADER_BYTES;
 use electrode::types::View;
 
+pub use crate::util::random_id;
 pub use error::RequestError;
 pub(crate) use group::MIN_MTU_PAYLOAD_BYTES;
 pub use group::{CommandTooLong, Group};
-
-/// Returns a random non-zero ID.
-pub fn random_id() -> u64 {
-    // Every RandomState has keys of its own, seeded by the system.
-    std::hash::RandomState::new().build_hasher().finish().max(1)
-}
 
 /// The longest command or fragment in one packet to the member in this process.
 const LOCAL_PACKET_BYTES_MAX: usize = 16 * 1024;

@@ -7,7 +7,7 @@ use electrode::types::View;
 
 use super::queue::{Mode, Queue, SharedSequence, lock};
 use super::{Call, Reason, WriteError, requests};
-use crate::api::Api;
+use crate::app::api::Api;
 use crate::machine::RequestKind;
 
 /// A sequence of writes with commands `C` and responses `R`. They are applied in order and exactly once, across packet loss and leader

@@ -6,21 +6,10 @@
 //!
 //! A command that does not fit a batch is split into consecutive entries ([`crate::core::large`]).
 
+pub use crate::config::Batching;
 use crate::wire::batch::{self, BATCH_HEADER_BYTES, BatchEntry, ENTRY_HEADER_BYTES};
 use bytes::{Bytes, BytesMut};
-use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
-
-/// How many requests share a Prepare.
-#[derive(Copy, Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Batching {
-    /// One request per Prepare, as in the paper.
-    One,
-    /// As many as are waiting when the pipeline has room.
-    #[default]
-    Auto,
-}
 
 /// The payload of a future Prepare.
 #[derive(Clone, Debug, PartialEq, Eq)]

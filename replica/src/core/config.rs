@@ -1,6 +1,6 @@
 //! The configuration of the core, and its validation.
 
-use crate::core::batcher::Batching;
+use crate::config::{Batching, WINDOW_OPS};
 use crate::core::large;
 use crate::core::meta::ReplicaMeta;
 use crate::core::plant::Plants;
@@ -9,8 +9,6 @@ use electrode::abi;
 use electrode::types::{ReplicaId, ReplicaSet};
 use thiserror::Error;
 
-/// Ops that may be in flight by default.
-pub const WINDOW_OPS: u64 = 4096;
 /// Client sessions that are remembered by default.
 pub const CLIENT_SESSIONS_MAX: usize = 1 << 16;
 

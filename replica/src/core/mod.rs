@@ -56,12 +56,13 @@ mod time;
 mod transfer;
 mod view_change;
 
+pub use crate::config::WINDOW_OPS;
 pub use crate::wire::compat::{RECONFIGURABLE as CHANGEABLE, leader_of};
 pub(crate) use crate::wire::log_report::LogReports;
 pub use crate::wire::log_report::{LogReport, LogState};
 pub use crate::wire::voters::Voters;
 pub use action::{Action, BatchFlaw, Fatal, GateRole, Warning};
-pub use config::{CLIENT_SESSIONS_MAX, ReplicaConfig, ReplicaConfigError, WINDOW_OPS};
+pub use config::{CLIENT_SESSIONS_MAX, ReplicaConfig, ReplicaConfigError};
 pub use events::{EventFields, MachineCall, ReplicaEvent, ViewChangeReason};
 pub use executor::MachineLoad;
 pub(crate) use executor::{Job, PinnedState, hang_timeout_ns};

@@ -7,11 +7,11 @@ use crate::core::fingerprints::Fingerprints;
 use crate::core::large::Partial;
 use crate::core::snapshot::{self, Restored, Snapshot, SnapshotError};
 use crate::digest::{Chain, Digest};
+use crate::machine::on_disk::{MachineError, OnDisk};
 use crate::machine::{
     At, CacheKey, Halt, Image, Invalidations, LARGE_RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX, StateMachine,
     begin_op, guarded,
 };
-use crate::on_disk::{MachineError, OnDisk};
 use crate::wire::address::MemberAddresses;
 use crate::wire::batch::BatchEntry;
 use crate::wire::cancellation::Cancellation;

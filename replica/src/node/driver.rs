@@ -56,9 +56,9 @@ use crate::client::session;
 use crate::core::plant::{Plant, Plants};
 use crate::core::{EventFields, Fatal, Replica};
 use crate::machine::StateMachine;
+use crate::machine::on_disk::Directories;
 use crate::node::metrics::Monitor;
 use crate::node::process::Leaving;
-use crate::on_disk::Directories;
 use crate::storage::encoder::{Encoder, ThreadEncoder};
 use crate::storage::{KernelLog, Storage, StorageError};
 

@@ -22,15 +22,16 @@ use super::settings::{ReloadHook, SettingsSource};
 use super::status::{Status, StatusPublisher, Stopped, Watch};
 use super::thread::{self, Command};
 use super::watchdog::{Timers, Watchdog};
-use crate::api::Api;
+use crate::app::api::Api;
+use crate::app::on_disk::{DiskApp, TypedDisk};
 use crate::app::{App, Typed};
 use crate::client::calls::Calls;
 use crate::client::queue::{join, lock};
 use crate::client::{Call, Reason, Ticket, WriteError, Writer, requests, session};
 use crate::config::Durability;
 use crate::config::group::Group;
+use crate::machine::on_disk::{DiskStateMachine, Lifetime, MachineError, OnDisk};
 use crate::machine::{Factory, RequestKind, StateMachine, guarded};
-use crate::on_disk::{DiskApp, DiskStateMachine, Lifetime, MachineError, OnDisk, TypedDisk};
 
 /// The options of a [`Builder`] that take effect after the replica is open.
 #[derive(Default)]

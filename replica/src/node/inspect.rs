@@ -8,7 +8,7 @@ use std::task::Poll;
 
 use super::thread::Command;
 use super::{Admin, Node, RawNode};
-use crate::api::Api;
+use crate::app::api::Api;
 use crate::client::queue::Queue;
 use crate::client::{Call, Reason};
 use crate::machine::StateMachine;

@@ -16,16 +16,15 @@ pub mod names;
 pub mod opening;
 mod openmetrics;
 mod probes;
-pub mod process;
 pub mod safe_to_stop;
 pub mod settings;
 mod snapshot_probe;
 mod startup;
 mod status;
-pub mod status_client;
 mod thread;
 mod watchdog;
 
+pub use crate::client::{node_status as process, status_client};
 pub use crate::config::group::Group;
 pub use admin::Admin;
 pub use builder::Builder;

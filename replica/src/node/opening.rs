@@ -22,8 +22,8 @@ use crate::config::{ClusterConfig, ConfigError, Durability};
 use crate::core::service::Service;
 use crate::core::snapshot::encoded::ReadChunks;
 use crate::core::{CLIENT_SESSIONS_MAX, ReplicaConfig, StartError};
+use crate::machine::on_disk::{CHECKPOINT_BYTES, Lifetime, MachineError};
 use crate::machine::{Factory, StateMachine};
-use crate::on_disk::{CHECKPOINT_BYTES, Lifetime, MachineError};
 use crate::storage::{self, IfEmpty, MemoryStorage, StorageError};
 
 /// Why a member cannot start.

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use super::driver::Driver;
 use crate::core::MachineCall;
-use crate::core::snapshot::ChunkWriter;
 use crate::machine::{Image, StateMachine, panic_message};
 use crate::machine_id;
 use crate::platform::lower_thread_priority;
+use crate::util::ChunkWriter;
 
 /// The op of the first trial. The interval then doubles.
 const FIRST_OP: u64 = 16;

@@ -13,7 +13,6 @@
 mod ballast;
 mod checked;
 pub mod disk;
-mod durability;
 pub mod encoder;
 mod error;
 pub mod files;
@@ -35,8 +34,8 @@ use bytes::Bytes;
 use electrode::pinned_log;
 use electrode::types::{OpNumber, ReplicaId, View};
 
+pub use crate::config::Durability;
 pub use disk::HistoryRecord;
-pub use durability::Durability;
 pub use error::StorageError;
 pub use machine_file::check_machine;
 pub use memory::MemoryStorage;

@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::files::Files;
 use super::{IfEmpty, Persisted, StorageError, checked};
-use crate::client::session::random_id;
 use crate::core::ReplicaMeta;
 use crate::core::identity::Entropy;
 use crate::storage::Durability;
+use crate::util::random_id;
 use crate::wire::compat;
 
 /// The name of the state file.

@@ -11,7 +11,7 @@ use electrode_replica::{
 use super::WAIT_LIMIT;
 use super::backup::eventually;
 
-#[path = "../../src/on_disk/file_counter.rs"]
+#[path = "../../src/machine/on_disk/file_counter.rs"]
 mod file_counter;
 use file_counter::FileCounter;
 

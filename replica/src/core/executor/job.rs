@@ -16,8 +16,8 @@ use crate::core::service::Service;
 use crate::core::sessions::Caller;
 use crate::core::snapshot::Snapshot;
 use crate::digest::Chain;
+use crate::machine::state_digest::StateDigest;
 use crate::machine::{StateMachine, expiry_ms, guarded};
-use crate::state_digest::StateDigest;
 use crate::wire::batch;
 use crate::wire::cancellation::Cancellation;
 

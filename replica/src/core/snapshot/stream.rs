@@ -1,14 +1,13 @@
 //! Streams an encoded snapshot from its encoder to a reader, in bounded memory.
 
 use std::collections::VecDeque;
-use std::io::{self, Write};
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::sync::{Mutex, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 
-/// The length of every chunk but the last.
-pub(crate) const CHUNK_BYTES: usize = 64 * 1024;
+use crate::util::CHUNK_BYTES;
+
 /// Chunks that the encoder may write ahead of the reader.
 const AHEAD: usize = 16;
 /// Chunks retained behind the read position, for retransmissions.
@@ -129,38 +128,5 @@ impl SnapshotStream {
                 None
             }
         }
-    }
-}
-
-/// A writer that passes its output to a callback in chunks of [`CHUNK_BYTES`].
-pub(crate) struct ChunkWriter<F> {
-    chunk: Vec<u8>,
-    sink: F,
-}
-
-impl<F: FnMut(&[u8]) -> io::Result<()>> ChunkWriter<F> {
-    pub(crate) fn new(sink: F) -> Self {
-        Self { chunk: Vec::with_capacity(CHUNK_BYTES), sink }
-    }
-
-    /// Emits the last chunk, which may be shorter.
-    pub(crate) fn finish(mut self) -> io::Result<()> {
-        if self.chunk.is_empty() { Ok(()) } else { (self.sink)(&self.chunk) }
-    }
-}
-
-impl<F: FnMut(&[u8]) -> io::Result<()>> Write for ChunkWriter<F> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let taken = bytes.len().min(CHUNK_BYTES - self.chunk.len());
-        self.chunk.extend_from_slice(&bytes[..taken]);
-        if self.chunk.len() == CHUNK_BYTES {
-            (self.sink)(&self.chunk)?;
-            self.chunk.clear();
-        }
-        Ok(taken)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }

@@ -160,7 +160,7 @@ fn stream_matches_encode_for_any_size_hint() {
 #[test]
 fn stopped_encoder_breaks_stream() {
     let (sender, mut stream) = SnapshotStream::new(100_000);
-    sender.send(vec![7; stream::CHUNK_BYTES].into()).unwrap();
+    sender.send(vec![7; CHUNK_BYTES].into()).unwrap();
     assert_eq!(stream.read_at(0, 10).unwrap(), [7; 10][..]);
     assert_eq!(stream.read_at(60_000, 10_000), None, "not yet");
     assert!(!stream.is_broken());

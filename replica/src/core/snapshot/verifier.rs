@@ -8,9 +8,9 @@ use bytes::Bytes;
 use electrode::cpu_yield::CpuYield;
 use zerocopy::{FromZeros, IntoBytes};
 
-use super::stream::CHUNK_BYTES;
 use super::{Header, MAGIC, Snapshot, SnapshotError};
 use crate::machine::{Image, RestoreError, VerifyImage};
+use crate::util::CHUNK_BYTES;
 
 /// Checks that the image in a snapshot can be decoded. It does not hold the state.
 #[non_exhaustive]

@@ -191,12 +191,12 @@ fn commits_and_snapshots_end_at_batch_boundaries() {
 #[test]
 fn on_disk_machine_applies_only_stored_ops() {
     use crate::core::plant::{Plant, Plants};
-    use crate::on_disk::{OnDisk, file_counter::FileCounter};
+    use crate::machine::on_disk::{OnDisk, file_counter::FileCounter};
 
     for plants in [Plants::NONE, Plant::J3.into()] {
         let config = ReplicaConfig { durable: true, plants, ..config(1, 3) };
         let machines =
-            OnDisk::factory("unopened".into(), crate::on_disk::Lifetime::Durable, FileCounter::open);
+            OnDisk::factory("unopened".into(), crate::machine::on_disk::Lifetime::Durable, FileCounter::open);
         let mut replica =
             crate::core::Replica::start_with(0, config, StoredState::Nothing, machines).unwrap();
         for message in [

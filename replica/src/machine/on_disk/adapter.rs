@@ -12,11 +12,11 @@ use std::sync::Arc;
 use super::directories::{self, Directories, Directory, INITIAL_ID, Lifetime};
 use super::record::{self, Replay};
 use super::{Batch, DiskStateMachine, MachineError};
+use crate::machine::state_digest::StateDigest;
 use crate::machine::{
     At, Factory, Halt, Image, LARGE_RESPONSE_BYTES_MAX, RESPONSE_BYTES_MAX, RequestKind, RestoreError,
     StateMachine,
 };
-use crate::state_digest::StateDigest;
 
 const CHECKPOINT: u64 = u64::from_le_bytes(*b"eDskChk1");
 const SNAPSHOT: u64 = u64::from_le_bytes(*b"eDskSnp1");

@@ -6,10 +6,10 @@ use std::io;
 
 pub use hasher::StateHasher;
 
-use crate::core::snapshot::ChunkWriter;
 use crate::digest::Chain;
 use crate::machine::Image;
-use crate::on_disk::MachineError;
+use crate::machine::on_disk::MachineError;
+use crate::util::{ChunkWriter, lock};
 
 /// A pinned view of the state, which another thread hashes while later commands are applied. Members compare the results to detect
 /// divergence. Leave out whatever differs between healthy members, such as [batch records](crate::Batch) and the layout of files.
@@ -32,7 +32,7 @@ impl StateDigest {
     ) -> Self {
         let scan = std::sync::Mutex::new(Some(scan));
         Self(Image::new(version, move |out| {
-            let (scan, mut hasher) = (crate::client::queue::lock(&scan).take(), StateHasher::new(out));
+            let (scan, mut hasher) = (lock(&scan).take(), StateHasher::new(out));
             scan.ok_or(io::ErrorKind::NotFound)?(&mut hasher).map_err(io::Error::other)?;
             hasher.finish()
         }))

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
-use super::process::NodeStatus;
-use crate::client::queue::lock;
+use super::node_status::NodeStatus;
 use crate::client::session::{Group, random_id};
 use crate::client::socket::{ignore_transient, open_socket, receive};
 use crate::core::status::{RoleName, Status};
+use crate::util::lock;
 use crate::wire::message::Packet;
 
 /// How long each replica has to respond.
@@ -30,7 +30,7 @@ struct Removals {
 #[derive(Debug)]
 pub struct StatusClient {
     socket: Mutex<UdpSocket>,
-    pub(super) group: Group,
+    pub(crate) group: Group,
 }
 
 impl StatusClient {
@@ -51,7 +51,7 @@ impl StatusClient {
 
     /// Like [`Self::statuses`], with the caller's nonce. `inspect` sees the JSON of each status that is kept.
     /// Once the statuses are `sufficient`, the remaining members get only a short grace period.
-    pub(super) fn statuses_with(
+    pub(crate) fn statuses_with(
         &self,
         timeout: Duration,
         nonce: u64,

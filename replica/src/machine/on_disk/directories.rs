@@ -11,8 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use super::MachineError;
-use crate::client::queue::lock;
-use crate::client::session::random_id;
+use crate::util::{lock, random_id};
 
 /// The directory that a member uses until it restores a snapshot.
 pub(super) const INITIAL_ID: u64 = 0;

@@ -23,7 +23,7 @@ struct Member {
 impl Member {
     fn restore(dir: &Path, snapshot: Option<&Bytes>) -> Self {
         let machine =
-            OnDisk::factory(dir.into(), crate::on_disk::Lifetime::Durable, FileCounter::open).make();
+            OnDisk::factory(dir.into(), crate::machine::on_disk::Lifetime::Durable, FileCounter::open).make();
         let (mut service, applied) = match snapshot {
             Some(bytes) => Service::restore_into(machine, bytes, SESSIONS).unwrap(),
             None => (Service::of(machine, SESSIONS), OpNumber(0)),

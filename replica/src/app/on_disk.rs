@@ -4,10 +4,10 @@ use std::any::Any;
 use std::io::Read;
 use std::path::Path;
 
-use super::{Batch, DiskStateMachine, MachineError};
-use crate::api::{self, Api};
+use crate::app::api::{self, Api};
+use crate::machine::on_disk::{Batch, DiskStateMachine, MachineError};
+use crate::machine::state_digest::StateDigest;
 use crate::machine::{At, Image, RESPONSE_BYTES_MAX, RequestKind};
-use crate::state_digest::StateDigest;
 
 /// A state machine with typed requests that keeps its state in files, such as an embedded database. Its [`Api`] names the types.
 /// Start it with [`Node::on_disk`](crate::Node::on_disk), and call it through a [`Node`](crate::Node) or a [`Client`](crate::Client).

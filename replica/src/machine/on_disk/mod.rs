@@ -11,7 +11,6 @@ pub(crate) mod file_counter;
 mod record;
 #[cfg(test)]
 mod tests;
-mod typed;
 
 use std::any::Any;
 use std::io::Read;
@@ -19,9 +18,8 @@ use std::path::Path;
 
 pub use self::adapter::OnDisk;
 pub(crate) use self::directories::{Directories, Lifetime};
-pub use self::typed::{DiskApp, TypedDisk};
+use crate::machine::state_digest::StateDigest;
 use crate::machine::{At, Image, RESPONSE_BYTES_MAX, RequestKind};
-use crate::state_digest::StateDigest;
 
 /// The bytes of log and records between two checkpoints. They bound the work of a restart.
 pub(crate) const CHECKPOINT_BYTES: u64 = 8 << 20;
@@ -30,7 +28,7 @@ pub(crate) const CHECKPOINT_BYTES: u64 = 8 << 20;
 pub type MachineError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A deterministic state machine that keeps its state in files, such as an embedded database. Start it with
-/// [`RawNode::on_disk`](crate::RawNode::on_disk). [`DiskApp`] is the same with typed requests.
+/// [`RawNode::on_disk`](crate::RawNode::on_disk). [`DiskApp`](crate::DiskApp) is the same with typed requests.
 ///
 /// The rules of [`StateMachine`](crate::StateMachine) apply, except that nothing is applied twice. The node calls [`Self::apply`] for
 /// each command of a batch, then [`Self::commit`]. Reads and snapshots happen between batches.
@@ -74,7 +72,7 @@ pub trait DiskStateMachine: Any + Send {
         Ok(None)
     }
 
-    /// The [`DiskApp`] inside its adapter.
+    /// The [`DiskApp`](crate::DiskApp) inside its adapter.
     #[doc(hidden)]
     fn inner(&self) -> Option<&dyn Any> {
         None

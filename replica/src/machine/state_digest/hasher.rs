@@ -11,7 +11,7 @@ use serde::de::value::Error;
 use serde::ser::{self, Error as _, Serialize};
 
 use crate::digest::Chain;
-use crate::on_disk::MachineError;
+use crate::machine::on_disk::MachineError;
 
 /// After this many values, an empty write shows progress and lets the node cancel the scan.
 const VALUES_PER_WRITE: u64 = 256;

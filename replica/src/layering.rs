@@ -1,0 +1,45 @@
+//! Checks that each top-level module imports only the layers below it. Test code and the aliases in `compat` are exempt.
+
+use std::fs;
+use std::path::Path;
+
+/// The layers, lowest first.
+const LAYERS: &str = "util platform digest machine_id machine packed app wire config core storage client backup node \
+                      simulate testing error_debug test_store compat layering lib";
+
+fn rank(module: &str) -> Option<usize> {
+    LAYERS.split(' ').position(|layer| layer == module)
+}
+
+fn check(path: &Path, layer: usize) {
+    if path.file_stem().is_some_and(|stem| stem == "tests") {
+        return;
+    }
+    if path.is_dir() {
+        return fs::read_dir(path).unwrap().for_each(|entry| check(&entry.unwrap().path(), layer));
+    }
+    let source = fs::read_to_string(path).unwrap_or_default();
+    let code = source.split("mod tests {").next().unwrap();
+    if code.contains("\n#[test]") {
+        return;
+    }
+    for line in code.lines().filter(|line| !line.trim_start().starts_with("//")) {
+        for import in line.split("crate::").skip(1) {
+            let module = import.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
+            // The crate root re-exports items of the layers up to `node`.
+            let is_allowed = module == "compat" || rank(module).or(rank("node")) <= Some(layer);
+            assert!(is_allowed, "{} imports a higher layer or the crate root: {line}", path.display());
+        }
+    }
+}
+
+#[test]
+fn modules_import_only_lower_layers() {
+    for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src")).unwrap() {
+        let path = entry.unwrap().path();
+        let module = path.file_stem().unwrap().to_str().unwrap();
+        if !module.starts_with('.') {
+            check(&path, rank(module).unwrap_or_else(|| panic!("add `{module}` to LAYERS")));
+        }
+    }
+}
