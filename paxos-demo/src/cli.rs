@@ -1,70 +1,34 @@
 //! Command-line parsing and dispatch. Scripts rely on the subcommand names, options and exit codes.
 
-mod adopt;
-mod backup;
-mod backup_file;
-mod check;
-mod choices;
-mod client;
-mod client_key;
 pub mod commands;
-pub(crate) mod connect;
-mod get;
-mod hints;
-mod key;
-#[cfg(not(electrode_server))]
-mod lab;
-mod log;
-mod member;
-pub(crate) mod network;
-pub mod privileges;
-mod process;
-mod recover;
-mod reload;
-mod replica;
-mod replica_id;
-mod rescue;
-mod restore;
-pub mod serve;
-mod signals;
-mod status;
-pub mod stop;
-mod stop_replica;
-mod sweeper;
 #[cfg(test)]
 mod tests;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-pub use adopt::{AdoptArgs, AdoptError};
-pub use backup::{BackupArgs, BackupError};
-pub use check::{CheckArgs, CheckError};
-pub use choices::{BackendChoice, FastPathArgs, GroupArgs, HookChoice, Switch, TcChoice};
-pub use client::{ClientArgs, ClientRequestArgs};
-pub use connect::ReachError;
-pub use key::KeyArgs;
+use crate::admin::{key, member, recover};
+
+pub use crate::admin::adopt::{AdoptArgs, AdoptError};
+pub use crate::admin::backup::{BackupArgs, BackupError};
+pub use crate::admin::check::{CheckArgs, CheckError};
+pub use crate::admin::client::{ClientArgs, ClientRequestArgs};
+pub use crate::admin::connect::ReachError;
+pub use crate::admin::key::KeyArgs;
+pub use crate::admin::member::{MemberArgs, MemberError, MemberRequestArgs};
+pub use crate::admin::reload::{ReloadArgs, ReloadError};
+pub use crate::admin::rescue::RescueError;
+pub use crate::admin::restore::{RestoreArgs, RestoreError};
+pub use crate::admin::status::WaitCondition;
+pub use crate::admin::stop::{StopArgs, StopError};
+pub use crate::exit::*;
+pub use crate::server::args::ReplicaArgs;
+pub use crate::server::choices::*;
+pub use crate::server::log::LogFormat;
 #[cfg(not(electrode_server))]
-pub use lab::*;
-pub use log::LogFormat;
-pub use member::{MemberArgs, MemberError, MemberRequestArgs};
-pub use reload::{ReloadArgs, ReloadError};
-pub use replica::ReplicaArgs;
-pub use rescue::RescueError;
-pub use restore::{RestoreArgs, RestoreError};
-pub use status::WaitCondition;
-pub use stop_replica::{StopArgs, StopError};
+pub use crate::{lab::args::*, lab::testbed::LinkArgs, simulate::SimulateArgs};
 
 #[doc(hidden)]
 pub use crate::compat::renamed::cli::*;
-
-/// Exit code for success.
-pub const EXIT_DONE: u8 = 0;
-/// Exit code for a failure or an incorrect result.
-pub const EXIT_FAILED: u8 = 1;
-/// Exit code for a usage error, the same as clap's.
-pub const EXIT_USAGE: u8 = 2;
-/// Exit code of `client get` if the key does not exist.
-pub const EXIT_NO_KEY: u8 = 3;
 
 /// Multi-Paxos (Viewstamped Replication) over Electrode: reference replica, demo and benchmark.
 #[derive(Debug, Parser)]
@@ -92,40 +56,22 @@ enum Program {
 /// Parses the arguments of this process, runs the subcommand and returns the exit code.
 pub fn main() -> u8 {
     let program = Program::command().mut_subcommand("member", member::ExtraRequest::augment_subcommands);
-    let program = program.mut_subcommand("replica", |command| command.arg(replica::join_flag()));
+    let program = program.mut_subcommand("replica", |command| command.arg(crate::server::args::join_flag()));
     #[cfg(not(electrode_server))]
     let program = program
-        .mut_subcommands(testbed::augment)
+        .mut_subcommands(crate::lab::testbed::augment)
         .mut_subcommand("simulate", |command| command.arg(crate::simulate::operator_flag()));
     let matches = program.mut_subcommand("key", key::augment).get_matches();
-    if let Some(key) = matches.subcommand_matches("key")
-        && let Ok(args) = KeyArgs::from_arg_matches(key)
-    {
-        let result = key::run(&args, key::encrypt_flag(key)).map_err(commands::CommandError::from);
-        return commands::exit_code(result.map(|()| EXIT_DONE), None);
-    }
     if let Some(member) = matches.subcommand_matches("member")
         && let Ok(request) = member::ExtraRequest::from_arg_matches(member)
     {
         let config = member.get_one::<std::path::PathBuf>("config").expect("it has a default");
         return commands::client_exit_code(request.run(member).map(|()| EXIT_DONE), config);
     }
-    if let Some(replica) = matches.subcommand_matches("replica") {
-        let args = ReplicaArgs::from_arg_matches(replica).unwrap_or_else(|error| error.exit());
-        let result = serve::run(&args, replica.get_flag("join"));
-        return commands::exit_code(result.map(|()| EXIT_DONE), Some(args.log));
-    }
-    #[cfg(not(electrode_server))]
-    if let Some(simulate) = matches.subcommand_matches("simulate").filter(|flags| flags.get_flag("operator"))
-    {
-        let args = SimulateArgs::from_arg_matches(simulate).unwrap_or_else(|error| error.exit());
-        return commands::exit_code(crate::simulate::simulate_with(&args, true), None);
-    }
     match Program::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()) {
-        #[cfg(not(electrode_server))]
-        Program::Released(command) => testbed::run(*command, &matches),
-        #[cfg(electrode_server)]
-        Program::Released(command) => commands::run_and_say(*command),
+        Program::Released(command) => {
+            commands::execute(*command, matches.subcommand().map(|(_, extra)| extra))
+        }
         Program::Recover(args) => {
             let result = recover::recover(&args).map_err(Into::into);
             commands::client_exit_code(result.map(|()| EXIT_DONE), &args.config)

@@ -1,5 +1,6 @@
 //! Local clusters, benchmarks and fault tests. [`load`] also works with a remote group.
 
+pub(crate) mod args;
 pub mod bench;
 pub mod cluster;
 pub mod demo;
@@ -13,5 +14,7 @@ pub mod rejoin;
 pub mod report;
 mod runner;
 pub mod soak;
+pub mod stop;
+pub(crate) mod testbed;
 
 pub use electrode_store::workload;

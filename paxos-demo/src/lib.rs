@@ -42,14 +42,20 @@ fn is_output_lost() -> bool {
     OUTPUT_LOST.load(Ordering::Relaxed)
 }
 
+// `cli` parses and dispatches. `lab` and `simulate` may use `admin`, which may use `server`, but never the reverse.
+#[doc(hidden)]
+mod admin;
 #[doc(hidden)]
 pub mod cli;
 mod compat;
+mod exit;
 #[cfg(not(electrode_server))]
 #[doc(hidden)]
 pub mod lab;
 pub mod metrics;
 pub mod redis;
+#[doc(hidden)]
+mod server;
 #[cfg(not(electrode_server))]
 #[doc(hidden)]
 pub mod simulate;

@@ -6,22 +6,16 @@ mod check;
 mod command;
 mod expiry;
 pub mod linearize;
-mod scenario;
+pub mod scenario;
 mod seeds;
 #[cfg(test)]
 mod tests;
 mod workload;
 
-pub use command::{SimulateError, simulate};
+pub use command::{SimulateArgs, SimulateError, simulate};
 pub(crate) use command::{operator_flag, simulate_with};
 pub use electrode_replica::simulate::{Coverage, Outcome, Programs, Setting, Violation};
 pub use seeds::run_seed;
 
 #[doc(hidden)]
-pub use crate::compat::renamed::simulate_story::*;
-
-/// Scripted scenarios, one for each known defect (`tests/scripts/`).
-pub mod story {
-    pub use super::scenario::Scenario;
-    pub use electrode_replica::simulate::scenario::{Failure, ParseError, ScenarioResult};
-}
+pub use crate::compat::renamed::simulate_story as story;

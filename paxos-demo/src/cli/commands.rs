@@ -3,16 +3,22 @@
 use std::error::Error;
 use std::io;
 use std::path::Path;
-use std::time::Duration;
 
-use crate::cli::serve::{self, ServeError};
-use crate::cli::{ClientArgs, ClientRequestArgs, Command, EXIT_DONE, EXIT_FAILED, StopError};
-use crate::cli::{adopt, backup, check, connect, get, log, member, reload, restore, status, stop_replica};
+use clap::ArgMatches;
+
+use super::Command;
+use crate::admin::stop::{self, StopError};
+use crate::admin::{
+    AdminError, adopt, backup, check, client, client_key, connect, key, member, reload, restore,
+};
+use crate::exit::{EXIT_DONE, EXIT_FAILED};
 #[cfg(not(electrode_server))]
-use crate::lab::{self, cluster::supervise};
-use crate::store::client::{Client, ClientError};
-use crate::store::session::{Group, RequestError};
-use electrode_replica::node::config::{ClusterConfig, ConfigError};
+use crate::lab::{self, cluster::supervise, testbed};
+use crate::server::log;
+use crate::server::serve::{self, ServeError};
+use crate::store::client::ClientError;
+use crate::store::session::RequestError;
+use electrode_replica::node::config::ConfigError;
 use electrode_replica::node::key_file::KeyFileError;
 use electrode_replica::{MembershipError, Reason, RecoveryError};
 
@@ -62,7 +68,7 @@ pub enum CommandError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// `key`.
-    #[error("{0}{hint}", hint = super::hints::key_file(.0))]
+    #[error("{0}{hint}", hint = crate::server::hints::key_file(.0))]
     KeyFile(#[from] KeyFileError),
     /// `simulate`.
     #[error(transparent)]
@@ -84,12 +90,33 @@ pub enum CommandError {
     },
 }
 
-pub(super) fn system_error(action: &'static str) -> impl FnOnce(io::Error) -> CommandError {
-    move |source| CommandError::System { action, source }
+impl From<AdminError> for CommandError {
+    fn from(error: AdminError) -> Self {
+        match error {
+            AdminError::Serve(error) => error.into(),
+            AdminError::Stop(error) => error.into(),
+            AdminError::Reload(error) => error.into(),
+            AdminError::Client(error) => error.into(),
+            AdminError::Config(error) => error.into(),
+            AdminError::KeyFile(error) => error.into(),
+            AdminError::Reach(error) => error.into(),
+            AdminError::System { action, source } => Self::System { action, source },
+        }
+    }
+}
+
+/// Runs a subcommand to completion and returns the exit code.
+pub fn run(command: Command) -> Result<u8, CommandError> {
+    dispatch(command, None)
 }
 
 /// Like [`run`], but prints the error and returns its exit code.
 pub fn run_and_say(command: Command) -> u8 {
+    execute(command, None)
+}
+
+/// Calls [`dispatch`], prints its error and returns the exit code.
+pub(super) fn execute(command: Command, extra: Option<&ArgMatches>) -> u8 {
     let log = if let Command::Replica(args) = &command { Some(args.log) } else { None };
     let config = match &command {
         Command::Client(args) => args.config.clone(),
@@ -98,9 +125,9 @@ pub fn run_and_say(command: Command) -> u8 {
         Command::Restore(args) => args.config.clone(),
         Command::Reload(args) => args.config.clone(),
         Command::Stop(args) => args.config.clone(),
-        _ => return exit_code(run(command), log),
+        _ => return exit_code(dispatch(command, extra), log),
     };
-    client_exit_code(run(command).map_err(Into::into), &config)
+    client_exit_code(dispatch(command, extra).map_err(Into::into), &config)
 }
 
 /// [`exit_code`] for a command that sends requests to the group in `config`. Names the client key if no member responded.
@@ -108,7 +135,7 @@ pub(super) fn client_exit_code(result: Result<u8, Box<dyn Error>>, config: &Path
     let unanswered = result.as_ref().is_err_and(|error| is_unanswered(error.as_ref()));
     let code = exit_code(result, None);
     if unanswered && let Ok(config) = electrode_replica::Group::load_partial(config) {
-        super::client_key::print_hint(&config);
+        client_key::print_hint(&config);
     }
     code
 }
@@ -134,7 +161,7 @@ fn is_unanswered(error: &(dyn Error + 'static)) -> bool {
 }
 
 /// Prints the error, if there is one, and returns the exit code.
-pub(super) fn exit_code(result: Result<u8, impl std::fmt::Display>, log: Option<log::LogFormat>) -> u8 {
+fn exit_code(result: Result<u8, impl std::fmt::Display>, log: Option<log::LogFormat>) -> u8 {
     match result {
         Ok(EXIT_DONE) if crate::is_output_lost() => {
             eprintln!("error: not all of the output could be written");
@@ -151,20 +178,21 @@ pub(super) fn exit_code(result: Result<u8, impl std::fmt::Display>, log: Option<
     }
 }
 
-/// Runs a subcommand to completion and returns the exit code.
-pub fn run(command: Command) -> Result<u8, CommandError> {
+/// Runs a subcommand. `extra` has the options that its released, exhaustive argument type cannot hold.
+fn dispatch(command: Command, extra: Option<&ArgMatches>) -> Result<u8, CommandError> {
+    let flag = |name: &str| extra.is_some_and(|extra| extra.get_flag(name));
     // The other commands keep the default signal action or install their own handlers.
     #[cfg(not(electrode_server))]
-    let on_signals = || super::stop::Stop::on_signals().map_err(system_error("handle signals"));
+    let on_signals = || lab::stop::Stop::on_signals().map_err(crate::admin::system_error("handle signals"));
     match command {
-        Command::Replica(args) => serve::run_replica(&args)?,
+        Command::Replica(args) => serve::run(&args, flag("join"))?,
         #[cfg(not(electrode_server))]
-        Command::Simulate(args) => return Ok(crate::simulate::simulate(&args)?),
+        Command::Simulate(args) => return Ok(crate::simulate::simulate_with(&args, flag("operator"))?),
         Command::Check(args) => check::check(&args)?,
-        Command::Client(args) => return client(&args),
-        Command::Stop(args) => stop_replica::stop(&args)?,
-        Command::Reload(args) => return reload::reload(&args),
-        Command::Key(args) => super::key::run(&args, None)?,
+        Command::Client(args) => return Ok(client::run(&args)?),
+        Command::Stop(args) => stop::stop(&args)?,
+        Command::Reload(args) => return Ok(reload::reload(&args)?),
+        Command::Key(args) => key::run(&args, extra.and_then(key::encrypt_flag))?,
         Command::Member(args) => member::run(&args)?,
         Command::Backup(args) => backup::backup(&args)?,
         Command::Adopt(args) => adopt::adopt(&args)?,
@@ -174,15 +202,19 @@ pub fn run(command: Command) -> Result<u8, CommandError> {
             supervise::rolling_restart(&dir)?;
         }
         #[cfg(not(electrode_server))]
-        Command::Cluster(args) => supervise::run(args, &on_signals()?)?,
+        Command::Cluster(args) => supervise::run_on(args, &testbed::parse(extra), &on_signals()?)?,
         #[cfg(not(electrode_server))]
         Command::Plot(args) => return Ok(lab::bench::draw(&args)?),
         #[cfg(not(electrode_server))]
-        Command::Bench(args) => return Ok(lab::bench::run(&args, &on_signals()?)?),
+        Command::Bench(args) => {
+            return Ok(lab::bench::run_on(&args, &testbed::parse(extra), &on_signals()?)?);
+        }
         #[cfg(not(electrode_server))]
         Command::Load(args) => return Ok(lab::load::run(&args, &on_signals()?)?),
         #[cfg(not(electrode_server))]
-        Command::Rejoin(args) => return Ok(lab::rejoin::run(&args, &on_signals()?)?),
+        Command::Rejoin(args) => {
+            return Ok(lab::rejoin::run_with(&args, &testbed::parse(extra), &on_signals()?)?);
+        }
         #[cfg(not(electrode_server))]
         Command::Regroup(args) => return Ok(lab::regroup::run(&args, &on_signals()?)?),
         #[cfg(not(electrode_server))]
@@ -193,36 +225,6 @@ pub fn run(command: Command) -> Result<u8, CommandError> {
         Command::Soak(args) => return Ok(lab::soak::run(&args, &on_signals()?)?),
         #[cfg(not(electrode_server))]
         Command::Demo(args) => return Ok(lab::demo::run(&args, &on_signals()?)?),
-    }
-    Ok(EXIT_DONE)
-}
-
-fn client(args: &ClientArgs) -> Result<u8, CommandError> {
-    let config = ClusterConfig::load(&args.config)?;
-    connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
-    let timeout = args.timeout_ms.map(Duration::from_millis);
-    let open = |config: &ClusterConfig| -> Result<Client, CommandError> {
-        let group = timeout.into_iter().fold(Group::with_key_of(config)?, Group::with_timeout);
-        Client::open(group).map_err(system_error("open a socket"))
-    };
-    match &args.request {
-        ClientRequestArgs::Get { key } => {
-            return get::print(open(&config)?.get(key.as_bytes())?).map_err(system_error("write the value"));
-        }
-        ClientRequestArgs::Put { key, value } => {
-            open(&config)?.put(key.as_bytes(), value.as_bytes())?;
-            println!("OK");
-        }
-        ClientRequestArgs::Delete { key } => println!("{}", u8::from(open(&config)?.delete(key.as_bytes())?)),
-        ClientRequestArgs::Status { json, wait } => {
-            let mut known = config;
-            let locate = || {
-                let members;
-                (known, members) = connect::with_members(&known);
-                Ok((known.clone(), members, open(&known)?))
-            };
-            return status::status(locate, *json, *wait, timeout);
-        }
     }
     Ok(EXIT_DONE)
 }

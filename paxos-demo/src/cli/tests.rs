@@ -56,6 +56,21 @@ fn documented_command_lines_parse() {
 }
 
 #[test]
+fn old_flag_names_are_aliases() {
+    for (line, new, old) in [
+        ("member add 3 10.0.0.4:7100 --learner", "--learner", "--no-vote"),
+        ("bench --no-gso", "--no-gso", "--apart"),
+        ("load --no-gso", "--no-gso", "--apart"),
+        ("load --merge a b", "--merge", "--join"),
+        ("rejoin --downtime 5", "--downtime", "--away"),
+        ("simulate --faults-ms 5", "--faults-ms", "--storm-ms"),
+    ] {
+        let parsed = |line: &str| format!("{:?}", parse(line).unwrap());
+        assert_eq!(parsed(line), parsed(&line.replace(new, old)));
+    }
+}
+
+#[test]
 fn client_options_may_precede_or_follow_request() {
     for line in [
         "--config c --timeout-ms 70 --netns n status --wait safe",
@@ -82,7 +97,7 @@ fn systemd_unit_parses_and_allows_graceful_stop() {
         };
         assert_eq!((replica.id, replica.bootstrap), (2, !first_start.is_empty()));
     }
-    assert!(value("TimeoutStopSec").parse::<u64>().unwrap() > super::signals::STOP_TIMEOUT.as_secs());
+    assert!(value("TimeoutStopSec").parse::<u64>().unwrap() > crate::server::signals::STOP_TIMEOUT.as_secs());
 }
 
 #[test]

@@ -12,6 +12,9 @@ use crate::redis::remote::Remote;
 
 pub(crate) mod cli {
     pub use crate::cli::WaitCondition as Moment;
+    #[cfg(not(electrode_server))]
+    pub use crate::lab::stop;
+    pub use crate::server::{privileges, serve};
 }
 
 #[cfg(not(electrode_server))]
@@ -56,8 +59,9 @@ pub(crate) mod redis_remote {
 }
 
 #[cfg(not(electrode_server))]
-pub(crate) mod simulate_story {
-    pub use crate::simulate::story::{
+#[doc(hidden)]
+pub mod simulate_story {
+    pub use crate::simulate::scenario::{
         Failure as Spoiled, ParseError as StoryError, Scenario as Story, ScenarioResult as Told,
     };
 }
@@ -106,6 +110,6 @@ impl Remote {
 #[cfg(not(electrode_server))]
 #[doc(hidden)]
 #[rustfmt::skip]
-impl crate::simulate::story::Scenario {
+impl crate::simulate::scenario::Scenario {
     pub fn tell(&self, seed: u64, bugs: electrode_replica::core::plant::Plants) -> electrode_replica::simulate::scenario::ScenarioResult { self.run(seed, bugs) }
 }

@@ -25,14 +25,16 @@ use self::run::{Measured, RunSpec};
 use self::traffic::Traffic;
 pub(super) use self::verdict::results;
 pub use self::verdict::verdict;
-use crate::cli::stop::Stop;
-use crate::cli::testbed::Testbed;
-use crate::cli::{BackendChoice, BenchArgs, EXIT_DONE, EXIT_USAGE, LinkArgs, PlotArgs};
+use crate::exit::{EXIT_DONE, EXIT_USAGE};
+use crate::lab::args::{BenchArgs, PlotArgs};
 use crate::lab::cluster::ClusterError;
 use crate::lab::measure;
 use crate::lab::report::{Host, Report};
 use crate::lab::runner::{self, Results};
+use crate::lab::stop::Stop;
+use crate::lab::testbed::{LinkArgs, Testbed};
 use crate::lab::workload::LoadError;
+use crate::server::choices::BackendChoice;
 use crate::store::VALUE_BYTES_MAX;
 use electrode_replica::node::config::Durability;
 
@@ -292,18 +294,9 @@ fn commit_of_tree() -> String {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
-    use crate::cli::{Cli, Command};
-    use clap::Parser;
-
-    pub fn args(line: &str) -> BenchArgs {
-        let words = ["paxos-demo", "bench"].into_iter().chain(line.split_whitespace());
-        match Cli::try_parse_from(words).unwrap_or_else(|error| panic!("{error}")).command {
-            Command::Bench(args) => args,
-            other => panic!("{other:?}"),
-        }
-    }
+    use crate::lab::args::parse_options as args;
 
     #[test]
     fn configured_commit_overrides_tree() {

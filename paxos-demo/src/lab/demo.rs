@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use crate::cli::stop::Stop;
-use crate::cli::{BackendChoice, DemoArgs, HookChoice};
+use crate::lab::args::DemoArgs;
 use crate::lab::bench::run::RunSpec;
 use crate::lab::bench::{self, BenchError, table};
 use crate::lab::cluster::{Cluster, Spec};
 use crate::lab::report::{Batch, Setting};
 use crate::lab::runner::{self, Results};
+use crate::lab::stop::Stop;
+use crate::server::choices::{BackendChoice, HookChoice};
 use electrode_replica::node::config::{Batching, OffloadChoice};
 
 /// Clients and batching of each block of the table. One request per Prepare is the paper's setting.

@@ -10,13 +10,13 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use self::probe::Prober;
-use crate::cli::FailoverArgs;
-use crate::cli::stop::Stop;
+use crate::lab::args::FailoverArgs;
 use crate::lab::bench::BenchError;
 use crate::lab::bench::progress::Progress;
 use crate::lab::bench::under_load::under_loads;
 use crate::lab::cluster::{Cluster, ClusterError, Spec};
 use crate::lab::runner::{self, Results};
+use crate::lab::stop::Stop;
 use crate::lab::workload::Load;
 use electrode_replica::core::status::RoleName;
 use electrode_replica::node::process::NodeStatus;

@@ -9,13 +9,15 @@ pub mod run;
 
 use self::report::GroupsReport;
 use self::run::Spec;
-use crate::cli::stop::Stop;
-use crate::cli::{BackendChoice, EXIT_USAGE, GroupsArgs};
+use crate::exit::EXIT_USAGE;
+use crate::lab::args::GroupsArgs;
 use crate::lab::bench::plan::distinct;
 use crate::lab::bench::progress::Progress;
 use crate::lab::bench::table::{grouped, short};
 use crate::lab::bench::{self, BenchError};
 use crate::lab::runner::{self, Results};
+use crate::lab::stop::Stop;
+use crate::server::choices::BackendChoice;
 
 /// Runs the comparison. The exit code indicates whether every response was correct and no group received another's packets.
 pub fn run(args: &GroupsArgs, stop: &Stop) -> Result<u8, BenchError> {
@@ -81,14 +83,12 @@ fn plan(args: &GroupsArgs) -> Vec<Spec> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::{Cli, Command};
-    use clap::Parser;
+    use crate::lab::args::parse_options;
 
     #[test]
     fn backends_alternate_order() {
-        let line = "paxos-demo groups --groups 1,8 --leaders together,spread --repeat 2";
-        let Command::Groups(args) = Cli::parse_from(line.split_whitespace()).command else { panic!() };
-        let plan = plan(&args);
+        let line = "--groups 1,8 --leaders together,spread --repeat 2";
+        let plan = plan(&parse_options(line));
         assert_eq!(plan.len(), 2 * 2 * 2 * 2);
         for pair in plan.chunks(2) {
             assert_eq!((pair[0].groups, pair[0].leaders), (pair[1].groups, pair[1].leaders));
@@ -100,8 +100,7 @@ mod tests {
 
     #[test]
     fn duplicate_options_run_once() {
-        let line = "paxos-demo groups --groups 2,2 --leaders spread,spread --backends udp,udp --repeat 1";
-        let Command::Groups(args) = Cli::parse_from(line.split_whitespace()).command else { panic!() };
-        assert_eq!(plan(&args).len(), 1);
+        let line = "--groups 2,2 --leaders spread,spread --backends udp,udp --repeat 1";
+        assert_eq!(plan(&parse_options(line)).len(), 1);
     }
 }

@@ -13,7 +13,7 @@ use super::bench::table::grouped;
 use super::bench::under_load::{Watch, under_load};
 use super::cluster::Cluster;
 use super::workload::{Load, Outcome};
-use crate::cli::stop::Stop;
+use crate::lab::stop::Stop;
 
 /// The maximum number of requests in flight.
 const SESSIONS: usize = 512;

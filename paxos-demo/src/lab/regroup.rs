@@ -15,10 +15,10 @@ use super::cluster::{Cluster, Spec};
 use super::half_load::{HalfLoad, Window};
 use super::report::{Latency, median};
 use super::workload::Load;
-use crate::cli::RegroupArgs;
-use crate::cli::stop::Stop;
+use crate::lab::args::RegroupArgs;
 use crate::lab::runner::{self, Results};
-use crate::status::RoleName;
+use crate::lab::stop::Stop;
+use electrode_replica::core::status::RoleName;
 
 const MEMBERS: usize = 5;
 const LEARNERS: usize = 2;

@@ -10,7 +10,7 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use super::workload::{Load, Outcome};
-use crate::cli::BackendChoice;
+use crate::server::choices::BackendChoice;
 use electrode_replica::node::config::{Batching, Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT, OffloadChoice};
 use electrode_replica::node::process::Node;
 

@@ -7,7 +7,7 @@ use super::bench::{BenchError, plot, print_chart_paths};
 use super::cluster::ClusterError;
 use super::cluster::ready::write_atomically;
 use super::report::Report;
-use crate::cli::{EXIT_DONE, EXIT_FAILED};
+use crate::exit::{EXIT_DONE, EXIT_FAILED};
 
 /// The output of a completed scenario.
 #[derive(Default)]

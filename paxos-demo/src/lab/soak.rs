@@ -20,8 +20,7 @@ use self::cut::Cut;
 use self::leaks::{MEMORY_SECONDS_MIN, Series, find_leaks, memory_is_judged};
 use self::leftovers::Resources;
 use self::sample::Usage;
-use crate::cli::stop::Stop;
-use crate::cli::{BackendChoice, SoakArgs, Switch};
+use crate::lab::args::SoakArgs;
 use crate::lab::bench::progress::Progress;
 use crate::lab::bench::run::{check_backend, converge};
 use crate::lab::bench::table::grouped;
@@ -30,7 +29,9 @@ use crate::lab::bench::{BenchError, host};
 use crate::lab::cluster::{Cluster, ClusterError, Spec};
 use crate::lab::report::{Host, round};
 use crate::lab::runner::{self, Results};
+use crate::lab::stop::Stop;
 use crate::lab::workload::{Load, Outcome};
+use crate::server::choices::{BackendChoice, Switch};
 
 #[doc(hidden)]
 pub use crate::compat::renamed::lab_soak::*;

@@ -7,11 +7,11 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::ValueEnum;
+use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::seeds::run_seed;
-use crate::cli::{EXIT_DONE, EXIT_FAILED, EXIT_USAGE, SimulateArgs};
+use crate::exit::{EXIT_DONE, EXIT_FAILED, EXIT_USAGE};
 use electrode_replica::Durability;
 use electrode_replica::core::plant::{Plant, UnknownPlant};
 use electrode_replica::simulate::panics::panic_message;
@@ -23,6 +23,38 @@ type RunSeed = fn(u64, &Setting) -> Outcome;
 const TRACE_LINES: usize = 60;
 /// Shorter runs need no progress bar.
 const PROGRESS_AFTER: Duration = Duration::from_secs(2);
+
+/// Options of `simulate`.
+#[derive(Clone, Debug, Args)]
+pub struct SimulateArgs {
+    /// Number of seeds to run.
+    #[arg(long, default_value_t = 2000, value_name = "N")]
+    pub seeds: u64,
+    /// First seed.
+    #[arg(long, value_name = "S")]
+    pub seed: Option<u64>,
+    /// Inject a known bug; `list` prints their names.
+    #[arg(long, value_name = "BUG")]
+    pub plant: Option<String>,
+    /// Replicas per group [default: 3 or 5, chosen by the seed].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=9))]
+    pub replicas: Option<u8>,
+    /// Durability mode [default: chosen by the seed].
+    #[arg(long, value_enum)]
+    pub durability: Option<Durability>,
+    /// Maximum duration of fault injection, in virtual milliseconds; each seed chooses 1 to 6 seconds.
+    #[arg(long = "faults-ms", alias = "storm-ms", value_name = "MS")]
+    pub storm_ms: Option<u64>,
+    /// How kernel programs run.
+    #[arg(long, value_enum, default_value_t)]
+    pub fast_path: Programs,
+    /// Show the whole trace of a violation, or of a single seed.
+    #[arg(long)]
+    pub trace: bool,
+    /// Seeds to run in parallel [default: the number of CPUs].
+    #[arg(long, value_name = "N")]
+    pub threads: Option<usize>,
+}
 
 /// An error that prevents a simulation from starting.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +81,7 @@ pub(crate) fn operator_flag() -> clap::Arg {
         .long("operator")
         .action(clap::ArgAction::SetTrue)
         .conflicts_with_all(["fast_path", "storm_ms"])
-        .help("Simulate an operator, who grows a group of 1 to 3 founders (or --replicas), replaces and restores its disks, and recovers it")
+        .help("Simulate an operator, who grows a group of 1 to 3 initial voters (or --replicas), replaces and restores its disks, and recovers it")
 }
 
 pub(crate) fn simulate_with(args: &SimulateArgs, has_operator: bool) -> Result<u8, SimulateError> {
@@ -156,7 +188,7 @@ fn report(run_seed: RunSeed, command: &str, outcome: &Outcome, args: &SimulateAr
         ("--plant", args.plant.clone()),
         ("--replicas", args.replicas.map(|n| n.to_string())),
         ("--durability", args.durability.map(|d| d.to_string())),
-        ("--storm-ms", args.storm_ms.map(|ms| ms.to_string())),
+        ("--faults-ms", args.storm_ms.map(|ms| ms.to_string())),
         ("--fast-path", fast_path.map(|value| value.get_name().to_owned())),
     ] {
         if let Some(value) = value {

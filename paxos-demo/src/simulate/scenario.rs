@@ -1,9 +1,11 @@
-//! Runs scripted scenarios with the store.
+//! Runs scripted scenarios with the store. `tests/scripts/` has one for each known defect.
 
 use super::workload::StoreWorkload;
 use crate::store::Command;
 use electrode_replica::core::plant::{Plant, Plants};
-use electrode_replica::simulate::scenario::{self, Application, ParseError, ScenarioResult};
+use electrode_replica::simulate::scenario::{self, Application};
+
+pub use electrode_replica::simulate::scenario::{Failure, ParseError, ScenarioResult};
 
 const STORE: Application = Application {
     workload: || Box::new(StoreWorkload::default()),

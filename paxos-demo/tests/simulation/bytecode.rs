@@ -103,7 +103,7 @@ fn model_and_bytecode_agree() {
     if let Some(outcome) = failed {
         let size = replicas(outcome.seed).map(|n| format!(" --replicas {n}")).unwrap_or_default();
         panic!(
-            "seed {}{size} --storm-ms {FAULTS_MS}: {}",
+            "seed {}{size} --faults-ms {FAULTS_MS}: {}",
             outcome.seed,
             outcome.violation.expect("the seed failed")
         );

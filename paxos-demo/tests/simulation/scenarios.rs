@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use electrode_testkit::by_tier;
 use paxos_demo::plant::{Plant, Plants};
-use paxos_demo::simulate::story::{Scenario, ScenarioResult};
+use paxos_demo::simulate::scenario::{Scenario, ScenarioResult};
 
 /// Seeds vary only how long processes take to wake up.
 fn seeds() -> u64 {

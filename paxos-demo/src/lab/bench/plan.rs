@@ -1,9 +1,10 @@
 //! Expands the options of `bench` into an ordered list of runs.
 
 use super::run::RunSpec;
-use crate::cli::{BackendChoice, BenchArgs, Switch};
+use crate::lab::args::BenchArgs;
 use crate::lab::report::Setting;
 use crate::lab::workload::Keys;
+use crate::server::choices::{BackendChoice, Switch};
 use electrode_replica::node::config::OffloadChoice;
 
 /// Returns all runs in execution order.
@@ -100,7 +101,7 @@ pub fn distinct<T: PartialEq>(values: impl IntoIterator<Item = T>) -> Vec<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::bench::tests::args;
+    use crate::lab::args::parse_options as args;
     use electrode_replica::node::config::Durability;
 
     #[test]
@@ -153,8 +154,6 @@ mod tests {
             let with = |durability| [(durability, BackendChoice::Udp), (durability, BackendChoice::Ebpf)];
             assert_eq!(actual, [with(Durability::Memory), with(Durability::Disk)].concat());
         }
-        let one = args("--durability disk");
-        assert_eq!(one.durability, [Durability::Disk], "a single value is accepted");
     }
 
     #[test]

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::BenchError;
 use super::progress::Progress;
-use crate::cli::stop::Stop;
 use crate::lab::cluster::{Cluster, ClusterError};
+use crate::lab::stop::Stop;
 use crate::lab::workload::{self, Control, Load, Outcome, Phase};
 
 /// Duration of the load before the measurement, in which caches, neighbour entries and the CPU frequency settle.

@@ -2,9 +2,9 @@
 
 use super::plan::distinct;
 use super::run::Measured;
-use crate::cli::BackendChoice;
 use crate::lab::report::{BASELINE, Report};
 use crate::lab::runner::Results;
+use crate::server::choices::BackendChoice;
 
 /// Prints whether all checks passed, and returns the exit code.
 pub fn verdict(report: &Report, measured: &[Measured]) -> u8 {

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use electrode::fabric::FabricError;
 
-use crate::cli::BackendChoice;
-use crate::cli::privileges::PrivilegeError;
+use crate::server::choices::BackendChoice;
+use crate::server::privileges::PrivilegeError;
 use electrode_replica::node::config::ConfigError;
 use electrode_replica::node::key_file::KeyFileError;
 

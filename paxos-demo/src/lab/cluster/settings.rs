@@ -7,7 +7,7 @@ use electrode::fabric::Fabric;
 
 use super::ClusterError;
 use super::ready::write_atomically;
-use crate::cli::network::{self, Network};
+use crate::admin::network::{self, Network};
 use electrode_replica::node::config::ClusterConfig;
 use electrode_replica::storage::STATE_FILE;
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use electrode::fabric::Family;
 
 use super::{Site, program};
-use crate::cli::{BackendChoice, FastPathArgs, GroupArgs, HookChoice, TcChoice};
+use crate::server::choices::{BackendChoice, FastPathArgs, GroupArgs, HookChoice, TcChoice};
 use electrode_replica::node::config::{
     Batching, Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT, OffloadChoice, Timeouts,
 };

@@ -11,9 +11,10 @@ use self::request::Requests;
 use super::process::ReplicaProcess;
 use super::ready::{ReadyFile, ReadyGuard, ReadyReplica};
 use super::{Cluster, ClusterError, Spec, describe, is_ready, settings};
-use crate::cli::stop::Stop;
-use crate::cli::testbed::Testbed;
-use crate::cli::{BackendChoice, ClusterArgs};
+use crate::lab::args::ClusterArgs;
+use crate::lab::stop::Stop;
+use crate::lab::testbed::Testbed;
+use crate::server::choices::BackendChoice;
 
 /// The maximum backoff for a replica that keeps crashing before it is ready.
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(10);

@@ -8,7 +8,7 @@ use electrode::fabric::{Fabric, FabricConfig};
 
 use super::process::lock_spawning;
 use super::{ClusterError, Spec};
-use crate::cli::BackendChoice;
+use crate::server::choices::BackendChoice;
 
 /// The placement of a group on virtual hosts that it shares with other groups.
 #[derive(Clone, Debug)]

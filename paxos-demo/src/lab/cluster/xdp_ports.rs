@@ -4,7 +4,7 @@ use std::fmt;
 
 use electrode::fabric::Fabric;
 
-use crate::cli::HookChoice;
+use crate::server::choices::HookChoice;
 
 /// The programs on the bridge ports, which are detached on drop.
 #[derive(Default)]

@@ -3,7 +3,7 @@
 use comfy_table::Table;
 use serde::Serialize;
 
-use crate::cli::Leaders;
+use crate::lab::args::Leaders;
 use crate::lab::bench::table::{grouped, short, table};
 use crate::lab::report::{BASELINE, Batch, Host, Latency, Pairs, Repeat, median, round};
 

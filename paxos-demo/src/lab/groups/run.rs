@@ -6,8 +6,7 @@ use std::time::Duration;
 use electrode::fabric::{Fabric, FabricConfig};
 
 use super::report::GroupsRun;
-use crate::cli::stop::Stop;
-use crate::cli::{BackendChoice, Leaders};
+use crate::lab::args::Leaders;
 use crate::lab::bench::BenchError;
 use crate::lab::bench::progress::Progress;
 use crate::lab::bench::run::{self, check_backend, check_counters, converge};
@@ -15,7 +14,9 @@ use crate::lab::bench::under_load::under_load;
 use crate::lab::cluster::{Cluster, ClusterError, Site};
 use crate::lab::measure::MachineCpu;
 use crate::lab::report::{Batch, Latency, round};
+use crate::lab::stop::Stop;
 use crate::lab::workload::{Load, Outcome};
+use crate::server::choices::BackendChoice;
 use electrode_replica::node::process::NodeStatus;
 
 #[doc(hidden)]

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{BASELINE, Pairs, Repeat, Run, Setting, quantile};
-use crate::cli::BackendChoice;
+use crate::server::choices::BackendChoice;
 use electrode_replica::node::config::{Durability, OffloadChoice};
 
 impl Repeat for Run {

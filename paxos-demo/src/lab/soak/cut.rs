@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-use crate::cli::stop::Stop;
 use crate::lab::bench::BenchError;
 use crate::lab::bench::run::check_counters;
 use crate::lab::cluster::Cluster;
+use crate::lab::stop::Stop;
 use electrode_replica::node::process::NodeStatus;
 
 /// How long to retry. An idle leader sends twenty heartbeats per second, a poll takes a few milliseconds, and

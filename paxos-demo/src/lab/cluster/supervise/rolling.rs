@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use super::request::{Event, Requester, Requests};
 use super::{Down, POLL_INTERVAL, Supervisor};
-use crate::cli::stop::Stop;
 use crate::lab::cluster::ClusterError;
 use crate::lab::cluster::process::read_log_tail;
+use crate::lab::stop::Stop;
 use crate::store::client::Client;
 use electrode_replica::node::config::Durability;
 use electrode_replica::node::safe_to_stop::StopCheck;

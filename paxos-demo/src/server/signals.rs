@@ -12,7 +12,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGURG};
 use signal_hook::iterator::Signals;
 
 /// How long a graceful stop waits for the group. Service managers wait longer before they kill.
-pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long Redis clients have to get their last responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Earlier releases ignore this signal. SIGCONT would not do, because service managers send it with every SIGTERM.

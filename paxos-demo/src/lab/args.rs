@@ -1,20 +1,17 @@
-//! Options of the commands that the server build leaves out: the lab and the simulator.
+//! Options of the lab's commands.
 
-pub(crate) mod testbed;
 mod values;
 
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
-pub use self::testbed::LinkArgs;
 use self::values::{
     client_count, fault_tolerant_replica_count, group_count, log_slots, mtu, replica_count, seconds,
 };
-use super::choices::{BackendChoice, FastPathArgs, GroupArgs, HookChoice, Switch};
 use crate::lab::report::Batch;
 use crate::lab::workload::Skew;
-use crate::simulate::Programs;
+use crate::server::choices::{BackendChoice, FastPathArgs, GroupArgs, HookChoice, Switch};
 use electrode_replica::node::config::{Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT, Timeouts};
 
 /// Options of `cluster`.
@@ -110,7 +107,7 @@ pub struct BenchArgs {
     pub leader_threads: Vec<u8>,
     /// Send each request in its own packet, like clients on separate hosts. By default, simultaneous requests are sent
     /// as one batch, which is cheaper.
-    #[arg(long)]
+    #[arg(long = "no-gso", alias = "apart")]
     pub apart: bool,
     /// Load generator threads, each with its own socket and at least one client. On one machine, kernel-served reads
     /// use the CPU time of the requesting thread.
@@ -154,7 +151,7 @@ const LOAD_AFTER_HELP: &str = "The generator writes four keys per client, with t
 If one generator is not enough, start several at the same time, on any hosts, and merge their reports:
 
   paxos-demo load --config cluster.toml --start-at TIME --json a.json    # TIME: $(($(date +%s) + 10)), the same for all
-  paxos-demo load --join a.json b.json --json all.json
+  paxos-demo load --merge a.json b.json --json all.json
 
 Exit codes: 0 success, 1 failure (a response was wrong or missing, or throughput was below the arrival rate), 2 usage error";
 
@@ -184,7 +181,7 @@ pub struct LoadArgs {
     pub reads: Vec<u8>,
     /// Send each request in its own packet, like clients on separate hosts. By default, simultaneous requests are sent
     /// as one batch, which is cheaper.
-    #[arg(long)]
+    #[arg(long = "no-gso", alias = "apart")]
     pub apart: bool,
     /// Measurement duration per run, in seconds, after a warm-up of half a second.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
@@ -196,7 +193,7 @@ pub struct LoadArgs {
     #[arg(long, value_name = "TIME")]
     pub start_at: Option<u64>,
     /// Merge these reports of concurrent generators instead of generating load.
-    #[arg(long, value_name = "REPORT", num_args = 1..,
+    #[arg(long = "merge", alias = "join", value_name = "REPORT", num_args = 1..,
           conflicts_with_all = ["netns", "rate", "reads", "apart", "start_at"])]
     pub join: Vec<PathBuf>,
     /// Write the report to this file, with the histogram of each run's latencies.
@@ -284,7 +281,7 @@ pub struct RejoinArgs {
     pub state_mb: u64,
     /// Unmeasured delay between killing and restarting the follower. A virtual machine may stall during it, while its
     /// host reclaims the freed memory.
-    #[arg(long, default_value_t = 0, value_name = "SECONDS")]
+    #[arg(long = "downtime", alias = "away", default_value_t = 0, value_name = "SECONDS")]
     pub away: u16,
     /// Duration of the baseline windows. Choose about the duration of the transfer, so that rare machine stalls affect
     /// both equally.
@@ -406,34 +403,9 @@ pub struct SoakArgs {
     pub json: Option<PathBuf>,
 }
 
-/// Options of `simulate`.
-#[derive(Clone, Debug, Args)]
-pub struct SimulateArgs {
-    /// Number of seeds to run.
-    #[arg(long, default_value_t = 2000, value_name = "N")]
-    pub seeds: u64,
-    /// First seed.
-    #[arg(long, value_name = "S")]
-    pub seed: Option<u64>,
-    /// Inject a known bug; `list` prints their names.
-    #[arg(long, value_name = "BUG")]
-    pub plant: Option<String>,
-    /// Replicas per group [default: 3 or 5, chosen by the seed].
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=9))]
-    pub replicas: Option<u8>,
-    /// Durability mode [default: chosen by the seed].
-    #[arg(long, value_enum)]
-    pub durability: Option<Durability>,
-    /// Maximum duration of fault injection, in virtual milliseconds; each seed chooses 1 to 6 seconds.
-    #[arg(long, value_name = "MS")]
-    pub storm_ms: Option<u64>,
-    /// How kernel programs run.
-    #[arg(long, value_enum, default_value_t)]
-    pub fast_path: Programs,
-    /// Show the whole trace of a violation, or of a single seed.
-    #[arg(long)]
-    pub trace: bool,
-    /// Seeds to run in parallel [default: the number of CPUs].
-    #[arg(long, value_name = "N")]
-    pub threads: Option<usize>,
+/// Parses the options of one command.
+#[cfg(test)]
+pub(super) fn parse_options<A: Args>(line: &str) -> A {
+    let command = A::augment_args(clap::Command::new("test").no_binary_name(true));
+    A::from_arg_matches(&command.try_get_matches_from(line.split_whitespace()).unwrap()).unwrap()
 }

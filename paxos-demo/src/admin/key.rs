@@ -43,7 +43,7 @@ pub enum KeyArgs {
 }
 
 /// Adds the flags that [`KeyArgs`] cannot hold, because it is exhaustive and released.
-pub(super) fn augment(command: clap::Command) -> clap::Command {
+pub(crate) fn augment(command: clap::Command) -> clap::Command {
     let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
     let encrypt = flag("encrypt")
         .help("Encrypt with the new key, between members and to UDP clients. Requires client_key_file");
@@ -56,14 +56,14 @@ pub(super) fn augment(command: clap::Command) -> clap::Command {
 }
 
 /// Returns the value of the flags that [`augment`] added.
-pub(super) fn encrypt_flag(matches: &ArgMatches) -> Option<bool> {
+pub(crate) fn encrypt_flag(matches: &ArgMatches) -> Option<bool> {
     let (_, step) = matches.subcommand()?;
     let is_set = |name| matches!(step.try_get_one(name), Ok(Some(true)));
     is_set("encrypt").then_some(true).or(is_set("no-encrypt").then_some(false))
 }
 
 /// Applies one rotation step to a key file and prints the next step.
-pub(super) fn run(args: &KeyArgs, encrypt: Option<bool>) -> Result<(), KeyFileError> {
+pub(crate) fn run(args: &KeyArgs, encrypt: Option<bool>) -> Result<(), KeyFileError> {
     let (file, step, next) = match args {
         KeyArgs::New { file } if encrypt == Some(true) => (
             file,

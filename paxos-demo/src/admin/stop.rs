@@ -8,10 +8,9 @@ use std::time::Duration;
 use clap::Args;
 use rustix::process::Signal;
 
-use super::commands::{CommandError, system_error};
-use super::connect;
 use super::process::ReplicaProcess;
-use super::serve::ServeError;
+use super::{AdminError, connect, system_error};
+use crate::server::serve::ServeError;
 use crate::store::session::Group;
 use electrode_replica::node::config::Durability;
 use electrode_replica::node::safe_to_stop::{StopCheck, has_quorum_without};
@@ -116,7 +115,7 @@ pub enum StopError {
 }
 
 /// Stops the replica and waits for its process to exit.
-pub(super) fn stop(args: &StopArgs) -> Result<(), CommandError> {
+pub(crate) fn stop(args: &StopArgs) -> Result<(), AdminError> {
     let config = electrode_replica::Group::load_partial(&args.config)?;
     let (id, members) = (usize::from(args.id), config.replicas.len());
     if id >= members {

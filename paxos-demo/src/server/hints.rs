@@ -2,13 +2,13 @@
 
 use electrode_replica::Remedy;
 use electrode_replica::client::membership::MembershipError;
+use electrode_replica::core::Fatal;
+use electrode_replica::node::driver::DriverError;
+use electrode_replica::node::key_file::KeyFileError;
+use electrode_replica::storage::StorageError;
+use electrode_replica::wire::peer::Refusal;
 
-use crate::driver::DriverError;
-use crate::key_file::KeyFileError;
-use crate::replica::Fatal;
-use crate::storage::StorageError;
-
-pub(super) fn remedy(remedy: Remedy) -> Option<&'static str> {
+pub(crate) fn remedy(remedy: Remedy) -> Option<&'static str> {
     Some(match remedy {
         Remedy::Bootstrap => "use --bootstrap",
         Remedy::UpdateConfig => "use `paxos-demo member save`, then `paxos-demo reload`",
@@ -20,7 +20,7 @@ pub(super) fn remedy(remedy: Remedy) -> Option<&'static str> {
     })
 }
 
-pub(super) fn storage(error: &StorageError) -> &'static str {
+pub(crate) fn storage(error: &StorageError) -> &'static str {
     match error {
         StorageError::NoState { .. } => " (use --bootstrap or --replace, respectively)",
         StorageError::NoLog { .. } | StorageError::Damaged { .. } => " (use --replace)",
@@ -31,7 +31,7 @@ pub(super) fn storage(error: &StorageError) -> &'static str {
     }
 }
 
-pub(super) fn driver(error: &DriverError) -> &'static str {
+pub(crate) fn driver(error: &DriverError) -> &'static str {
     match error {
         DriverError::Storage(error) => storage(error),
         DriverError::Fatal(Fatal::OtherFounding { .. }) => {
@@ -40,24 +40,18 @@ pub(super) fn driver(error: &DriverError) -> &'static str {
         DriverError::Fatal(Fatal::StateLost { .. }) => {
             ". `paxos-demo backup --from N` saves the state of replica N, and `paxos-demo adopt` also restores it into a new group"
         }
-        DriverError::Fatal(Fatal::TurnedAway {
-            reason: crate::peer::Refusal::REMOVED | crate::peer::Refusal::REPEATED,
-            ..
-        }) => "",
-        DriverError::Fatal(Fatal::TurnedAway {
-            reason: crate::peer::Refusal::FENCED | crate::peer::Refusal::CONFLICT,
-            ..
-        }) => {
+        DriverError::Fatal(Fatal::TurnedAway { reason: Refusal::REMOVED | Refusal::REPEATED, .. }) => "",
+        DriverError::Fatal(Fatal::TurnedAway { reason: Refusal::FENCED | Refusal::CONFLICT, .. }) => {
             " (use --replace; `paxos-demo backup --from ID --data-dir DIR FILE` saves what a directory holds)"
         }
-        DriverError::Fatal(Fatal::TurnedAway { reason: crate::peer::Refusal::Restarted { .. }, .. }) => {
+        DriverError::Fatal(Fatal::TurnedAway { reason: Refusal::Restarted { .. }, .. }) => {
             ". Use --replace for a replacement. See also `paxos-demo backup --data-dir`, `paxos-demo recover` and `paxos-demo adopt`"
         }
         _ => "",
     }
 }
 
-pub(super) fn key_file(error: &KeyFileError) -> &'static str {
+pub(crate) fn key_file(error: &KeyFileError) -> &'static str {
     match error {
         KeyFileError::NotAFile { .. } | KeyFileError::Line { .. } => {
             " (`paxos-demo key new` creates a key file)"
@@ -68,7 +62,7 @@ pub(super) fn key_file(error: &KeyFileError) -> &'static str {
 }
 
 /// The leader sends the reason for a refusal as text.
-pub(super) fn membership(error: &MembershipError) -> &'static str {
+pub(crate) fn membership(error: &MembershipError) -> &'static str {
     match error {
         MembershipError::NoLeader => " (check `paxos-demo client status`)",
         MembershipError::Refused(reason) if reason.ends_with("host of a replica") => {

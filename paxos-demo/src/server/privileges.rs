@@ -64,7 +64,7 @@ pub fn current_user() -> String {
     user_name(geteuid().as_raw())
 }
 
-pub(super) fn user_name(id: u32) -> String {
+pub(crate) fn user_name(id: u32) -> String {
     User::from_uid(id.into()).ok().flatten().map_or_else(|| format!("user {id}"), |user| user.name)
 }
 

@@ -12,7 +12,7 @@ use crate::redis::{CONNECTIONS_MAX, INPUT_BYTES_MAX};
 use electrode_replica::node::config::Durability;
 
 /// `--join`, which [`ReplicaArgs`] cannot gain because it is exhaustive and released.
-pub(super) fn join_flag() -> clap::Arg {
+pub(crate) fn join_flag() -> clap::Arg {
     clap::Arg::new("join")
         .long("join")
         .action(clap::ArgAction::SetTrue)

@@ -14,9 +14,9 @@ use electrode::types::ReplicaId;
 use electrode_replica::node::key_file::{KeyFile, KeyFileError};
 use electrode_replica::{ConfigError, Group};
 
-use super::privileges::user_name;
 use super::process::runs_replica;
-use crate::cli::network::{View, view};
+use crate::admin::network::{View, view};
+use crate::server::privileges::user_name;
 
 /// How long to wait for IPv6 duplicate address detection (DAD).
 const DAD_TIMEOUT: Duration = Duration::from_secs(3);
@@ -39,7 +39,7 @@ pub enum CheckError {
     #[error(transparent)]
     Interfaces(#[from] electrode::Error),
     /// The key file is unusable.
-    #[error("{0}{hint}", hint = super::hints::key_file(.0))]
+    #[error("{0}{hint}", hint = crate::server::hints::key_file(.0))]
     KeyFile(#[from] KeyFileError),
     /// No member's address is local.
     #[error(
@@ -58,7 +58,7 @@ pub enum CheckError {
 }
 
 /// Prints the findings for each member. Fails if no replica could start on this host.
-pub(super) fn check(args: &CheckArgs) -> Result<(), CheckError> {
+pub(crate) fn check(args: &CheckArgs) -> Result<(), CheckError> {
     let config = Group::load_partial(&args.config)?;
     let members = config.replicas.len();
     println!(

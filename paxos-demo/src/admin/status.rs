@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 
-use super::commands::{CommandError, system_error};
-use super::{EXIT_DONE, EXIT_FAILED, client_key};
+use super::{AdminError, client_key, system_error};
+use crate::exit::{EXIT_DONE, EXIT_FAILED};
 use crate::store::client::Client;
 use electrode_replica::client::membership::Member;
 use electrode_replica::core::status::{RoleName, Status};
@@ -33,11 +33,11 @@ pub enum WaitCondition {
 ///
 /// `locate` discovers the members' current addresses and returns a client for them.
 pub(super) fn status(
-    mut locate: impl FnMut() -> Result<(ClusterConfig, Vec<Member>, Client), CommandError>,
+    mut locate: impl FnMut() -> Result<(ClusterConfig, Vec<Member>, Client), AdminError>,
     json: bool,
     wait: Option<WaitCondition>,
     timeout: Option<Duration>,
-) -> Result<u8, CommandError> {
+) -> Result<u8, AdminError> {
     let (deadline, mut check) =
         (Instant::now() + timeout.unwrap_or(DEFAULT_WAIT_TIMEOUT), StopCheck::default());
     let (config, members, statuses, blocker) = loop {

@@ -68,7 +68,7 @@ pub(super) fn log_slots(text: &str) -> Result<u32, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::CommandFactory;
+    use clap::Args;
     use electrode_replica::node::config::{ClusterConfig, PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT};
 
     #[test]
@@ -89,8 +89,7 @@ mod tests {
 
     #[test]
     fn help_states_log_slot_limits() {
-        let mut cli = crate::cli::Cli::command();
-        let bench = cli.find_subcommand_mut("bench").unwrap();
+        let bench = crate::lab::args::BenchArgs::augment_args(clap::Command::new("bench"));
         let option = bench.get_arguments().find(|option| option.get_id() == "log_slots").unwrap();
         let help = option.get_help().unwrap().to_string();
         for number in [LOG_SLOTS_MIN, LOG_SLOTS_MAX, QUORUM_WINDOW_DEFAULT] {

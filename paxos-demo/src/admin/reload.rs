@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use rustix::process::Signal;
 
-use super::commands::{CommandError, system_error};
 use super::process::{ReplicaProcess, runs_replica};
-use super::serve::ServeError;
-use super::{EXIT_DONE, EXIT_FAILED, StopError, connect};
+use super::stop::StopError;
+use super::{AdminError, connect, system_error};
+use crate::exit::{EXIT_DONE, EXIT_FAILED};
+use crate::server::serve::ServeError;
 use crate::store::client::Client;
 use crate::store::session::Group;
 use electrode_replica::node::process::{Node, Reloads};
@@ -61,7 +62,7 @@ pub enum ReloadError {
 }
 
 /// Signals each local replica, waits for its result and returns the exit code.
-pub(super) fn reload(args: &ReloadArgs) -> Result<u8, CommandError> {
+pub(crate) fn reload(args: &ReloadArgs) -> Result<u8, AdminError> {
     let config = electrode_replica::Group::load_partial(&args.config)?;
     connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
     let config = connect::with_listen_addresses(connect::with_current_addresses(&config), &config);
@@ -119,7 +120,7 @@ pub(super) fn reload(args: &ReloadArgs) -> Result<u8, CommandError> {
     Ok(code)
 }
 
-fn await_reload(client: &mut Client, id: usize, previous_count: u32) -> Result<Reloads, CommandError> {
+fn await_reload(client: &mut Client, id: usize, previous_count: u32) -> Result<Reloads, AdminError> {
     let deadline = Instant::now() + RELOAD_TIMEOUT;
     while Instant::now() < deadline {
         let status =

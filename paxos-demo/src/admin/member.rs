@@ -50,7 +50,7 @@ pub enum MemberRequestArgs {
         #[arg(value_parser = parse_address)]
         address: Option<SocketAddr>,
         /// Add it as a learner, which replicates the log but does not vote.
-        #[arg(long = "learner", visible_alias = "no-vote", requires = "address")]
+        #[arg(long = "learner", alias = "no-vote", requires = "address")]
         no_vote: bool,
     },
     /// Remove replica N from the voters. It remains a learner; `member forget` removes it for good.
@@ -86,7 +86,7 @@ pub enum MemberRequestArgs {
 
 // `MemberRequestArgs` is exhaustive and released, so later subcommands are added here.
 #[derive(Debug, Subcommand)]
-pub(super) enum ExtraRequest {
+pub(crate) enum ExtraRequest {
     /// Remove replica N for good. It gets no more traffic, and its ID and address cannot be used again.
     Forget {
         /// Replica index.
@@ -99,7 +99,7 @@ pub(super) enum ExtraRequest {
 
 impl ExtraRequest {
     /// Runs the request. `matches` holds the options of `member`.
-    pub(super) fn run(self, matches: &ArgMatches) -> Result<(), Box<dyn std::error::Error>> {
+    pub(crate) fn run(self, matches: &ArgMatches) -> Result<(), Box<dyn std::error::Error>> {
         let args = MemberArgs {
             config: matches.get_one::<PathBuf>("config").expect("it has a default").clone(),
             dry_run: matches.get_flag("dry_run"),
@@ -179,7 +179,7 @@ pub enum MemberError {
     #[error("no replica responds, so the current voters are unknown")]
     Silent,
     /// The membership change failed.
-    #[error("replica {id} {what}: {source}{}", super::hints::membership(source))]
+    #[error("replica {id} {what}: {source}{}", crate::server::hints::membership(source))]
     Unchanged {
         /// The member's index.
         id: usize,
@@ -199,7 +199,7 @@ pub enum MemberError {
 }
 
 /// Runs the request and waits until the change is complete.
-pub(super) fn run(args: &MemberArgs) -> Result<(), MemberError> {
+pub(crate) fn run(args: &MemberArgs) -> Result<(), MemberError> {
     let mut operator = Operator::connect(args)?;
     match args.request {
         MemberRequestArgs::List => operator.list(),

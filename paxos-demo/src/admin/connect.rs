@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use electrode::fabric::FabricError;
 
-use crate::cli::network::{View, view};
+use crate::admin::network::{View, view};
 use crate::store::session;
 use electrode_replica::client::membership::Member;
 use electrode_replica::node::config::ClusterConfig;

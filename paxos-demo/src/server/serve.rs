@@ -11,17 +11,18 @@ use socket2::{Domain, Socket, Type};
 use tokio::sync::watch;
 
 use super::sweeper::Sweeper;
-use crate::cli::privileges::{self, PrivilegeError};
-use crate::cli::{ReplicaArgs, TcChoice};
-use crate::cli::{log, signals};
-use crate::driver::DriverError;
 use crate::metrics::{Phase, serve_phases};
 use crate::redis::Server;
 use crate::redis::certificate::{Certificate, CertificateError};
 use crate::redis::listeners::{Limits, Listeners, UnixSocket};
 use crate::redis::passwords::{PasswordError, Passwords};
-use crate::replica::StartError;
+use crate::server::args::ReplicaArgs;
+use crate::server::choices::TcChoice;
+use crate::server::privileges::{self, PrivilegeError};
+use crate::server::{log, signals};
+use electrode_replica::core::StartError;
 use electrode_replica::node::config::{ConfigError, Durability};
+use electrode_replica::node::driver::DriverError;
 use electrode_replica::node::key_file::KeyFileError;
 use electrode_replica::storage::StorageError;
 
@@ -143,7 +144,7 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
     run(args, false)
 }
 
-pub(super) fn run(args: &ReplicaArgs, join: bool) -> Result<(), ServeError> {
+pub(crate) fn run(args: &ReplicaArgs, join: bool) -> Result<(), ServeError> {
     let exit_on_signal = signals::ExitOnSignal::arm().map_err(io_error("signal handler"))?;
     let signals = signals::catch().map_err(io_error("signal handler"))?;
     log::init(args.log);

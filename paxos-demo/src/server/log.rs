@@ -52,7 +52,7 @@ pub(super) fn set_level(minimum: LogLevel) {
 }
 
 /// Logs the error that ends the process, in the same form as other commands.
-pub(super) fn fatal(format: LogFormat, error: &impl Display) {
+pub(crate) fn fatal(format: LogFormat, error: &impl Display) {
     match format {
         LogFormat::Text => {
             let _ =

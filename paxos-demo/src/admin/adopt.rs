@@ -64,7 +64,7 @@ pub enum AdoptError {
 }
 
 /// Backs up the survivor, waits for the new group and restores the backup into it.
-pub(super) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
+pub(crate) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
     let AdoptArgs { survivor, into } = args;
     let old = ClusterConfig::load(&survivor.config)?;
     if survivor.file.exists() {

@@ -17,7 +17,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use super::stop_replica::StopError;
+use super::stop::StopError;
 use crate::store::client::Client;
 use crate::store::session::Group;
 use electrode_replica::node::config::ClusterConfig;

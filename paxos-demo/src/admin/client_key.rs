@@ -12,7 +12,7 @@ pub(super) fn load(config: &ClusterConfig) -> Option<KeyFile> {
 }
 
 /// Names the client key as a possible cause of a missing response, if the group uses keys.
-pub(super) fn print_hint(config: &ClusterConfig) {
+pub(crate) fn print_hint(config: &ClusterConfig) {
     if let Some((path, file)) = config.client_key_file.as_ref().zip(load(config)) {
         eprintln!(
             "note: members do not respond to an outdated or wrong client key. This command used key {} from {}; \

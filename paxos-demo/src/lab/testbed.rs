@@ -9,10 +9,6 @@ use clap::{ArgMatches, Args, FromArgMatches};
 use electrode::fabric::{EmulatedLinks, Fabric, FabricError, LinkProfile};
 use serde::Serialize;
 
-use crate::cli::commands::{self, CommandError};
-use crate::cli::stop::Stop;
-use crate::cli::{Command, EXIT_DONE};
-use crate::lab::{bench, cluster::supervise, rejoin};
 use crate::store::VALUE_BYTES_MAX;
 
 const LINKS_HEADING: &str = "Emulated links between replicas (need root; clients bypass them)";
@@ -95,7 +91,7 @@ pub(crate) struct RejoinOptions {
 }
 
 /// Adds the options to a subcommand that takes them.
-pub(in crate::cli) fn augment(command: clap::Command) -> clap::Command {
+pub(crate) fn augment(command: clap::Command) -> clap::Command {
     // Deriving `Args` replaces the description with the type's documentation.
     let about = command.get_about().cloned().unwrap_or_default();
     match command.get_name() {
@@ -108,30 +104,10 @@ pub(in crate::cli) fn augment(command: clap::Command) -> clap::Command {
     }
 }
 
-/// Runs any subcommand, with the options that [`augment`] added, and returns the exit code.
-pub(in crate::cli) fn run(command: Command, matches: &ArgMatches) -> u8 {
-    match command {
-        Command::Bench(args) => {
-            run_with_options(matches, |testbed, stop| Ok(bench::run_on(&args, testbed, stop)?))
-        }
-        Command::Rejoin(args) => {
-            run_with_options(matches, |options, stop| Ok(rejoin::run_with(&args, options, stop)?))
-        }
-        Command::Cluster(args) if !args.rolling_restart => run_with_options(matches, |testbed, stop| {
-            Ok(supervise::run_on(args, testbed, stop).map(|()| EXIT_DONE)?)
-        }),
-        other => commands::run_and_say(other),
-    }
-}
-
-fn run_with_options<O: FromArgMatches>(
-    matches: &ArgMatches,
-    run: impl FnOnce(&O, &Stop) -> Result<u8, CommandError>,
-) -> u8 {
-    let (_, matches) = matches.subcommand().expect("a subcommand was parsed");
-    let options = O::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
-    let stop = Stop::on_signals().map_err(commands::system_error("handle signals"));
-    commands::exit_code(stop.and_then(|stop| run(&options, &stop)), None)
+/// Returns the options that [`augment`] added, or their defaults.
+pub(crate) fn parse<O: FromArgMatches + Default>(matches: Option<&ArgMatches>) -> O {
+    matches
+        .map_or_else(O::default, |matches| O::from_arg_matches(matches).unwrap_or_else(|error| error.exit()))
 }
 
 fn number_in_range(text: &str, range: RangeInclusive<f64>) -> Result<f64, String> {

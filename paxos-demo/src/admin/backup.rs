@@ -48,7 +48,7 @@ pub enum BackupError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The client key file is unusable.
-    #[error("{0}{hint}", hint = super::hints::key_file(.0))]
+    #[error("{0}{hint}", hint = crate::server::hints::key_file(.0))]
     KeyFile(#[from] KeyFileError),
     /// The group's network is unreachable.
     #[error(transparent)]

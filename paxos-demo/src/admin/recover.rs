@@ -11,10 +11,10 @@ use electrode_replica::{Membership, Recovery, RecoveryError};
 use super::connect::{self, ReachError};
 
 #[derive(Debug, Args)]
-pub(super) struct RecoverArgs {
+pub(crate) struct RecoverArgs {
     /// The group's cluster.toml.
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
-    pub(super) config: PathBuf,
+    pub(crate) config: PathBuf,
     /// Show each log and what would be lost, and change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -30,7 +30,7 @@ pub(super) struct RecoverArgs {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum RecoverError {
+pub(crate) enum RecoverError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]
@@ -55,7 +55,7 @@ fn hint(error: &RecoveryError) -> &'static str {
     }
 }
 
-pub(super) fn recover(args: &RecoverArgs) -> Result<(), RecoverError> {
+pub(crate) fn recover(args: &RecoverArgs) -> Result<(), RecoverError> {
     let config = ClusterConfig::load(&args.config)?;
     connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
     let group = Membership::connect(&config).map_err(RecoveryError::Io)?;

@@ -17,7 +17,7 @@ pub enum RescueError {
     #[error("{} is not a data directory: it has no file {}", .0.display(), STATE_FILE)]
     NoDirectory(PathBuf),
     /// The storage cannot be opened.
-    #[error("{0}{hint}", hint = super::hints::storage(.0))]
+    #[error("{0}{hint}", hint = crate::server::hints::storage(.0))]
     Storage(#[from] StorageError),
     /// The snapshot cannot be decoded.
     #[error(

@@ -1,0 +1,11 @@
+//! The replica process: its options, startup, logging, signals and privileges.
+
+pub mod args;
+pub mod choices;
+pub mod hints;
+pub mod log;
+pub mod privileges;
+mod replica_id;
+pub mod serve;
+pub mod signals;
+mod sweeper;
