@@ -66,6 +66,7 @@ pub(crate) mod core {
         ReplicaEvent as News, ReplicaMeta as Past, StoredState as Memory, ViewChangeReason as Departure,
         Voters as Electorate, WaitReason as Waits, reply_counters as tally,
     };
+    pub use crate::wire::compat::RECONFIGURABLE as CHANGEABLE;
 }
 
 pub(crate) mod core_large {

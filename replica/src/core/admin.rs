@@ -96,12 +96,12 @@ impl<M: StateMachine> Replica<M> {
         self.membership.requests.is_outdated(&self.ctx, &self.state, (nonce, step), seen)
     }
 
-    /// Takes the next step to promote or demote a member. `dry_run` makes it a dry run.
+    /// Takes the next step to promote or demote a member.
     pub fn change_vote(&mut self, now: u64, member: ReplicaId, votes: bool, dry_run: bool) -> ChangeProgress {
         self.change(now, dry_run, |planner| planner.set_vote(member, votes))
     }
 
-    /// Takes the next step to move a member, or to add one with the next ID. `dry_run` makes it a dry run.
+    /// Takes the next step to move a member, or to add one with the next ID.
     pub fn change_address(
         &mut self,
         now: u64,

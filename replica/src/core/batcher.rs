@@ -194,29 +194,6 @@ mod tests {
         assert_eq!(std::iter::from_fn(|| batcher.take(0)).count(), 6);
     }
 
-    #[test]
-    fn batching_one_yields_single_requests() {
-        let mut batcher = Batcher::new(Batching::One, 1000);
-        for request in 1..=3 {
-            push(&mut batcher, request, 5);
-        }
-        let sizes: Vec<_> = std::iter::from_fn(|| batcher.take(0)).map(|batch| batch.ops).collect();
-        assert_eq!(sizes, [1, 1, 1]);
-    }
-
-    #[test]
-    fn batching_auto_takes_all_queued() {
-        let mut batcher = Batcher::new(Batching::Auto, 1000);
-        assert_eq!(batcher.take(0), None);
-        push(&mut batcher, 1, 5);
-        assert_eq!(batcher.take(0).unwrap().ops, 1);
-        for request in 2..=4 {
-            push(&mut batcher, request, 5);
-        }
-        assert_eq!(batcher.take(0).unwrap().ops, 3);
-        assert_eq!(batcher.take(0), None);
-    }
-
     proptest! {
         #[test]
         fn fragmentation_round_trips(

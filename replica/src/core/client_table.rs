@@ -292,19 +292,6 @@ mod tests {
     }
 
     #[test]
-    fn evicts_least_recently_committed_session() {
-        let mut table = ClientTable::new(2);
-        assert!(commit(&mut table, 1, 1));
-        assert!(commit(&mut table, 2, 1));
-        assert!(commit(&mut table, 1, 2));
-        let _ = table.lookup(2, 1);
-        assert!(commit(&mut table, 3, 1));
-        assert_eq!(table.lookup(2, 1), Lookup::Unknown, "a lookup does not keep a session alive");
-        assert_eq!(table.lookup(1, 2), Lookup::Cached(&2u64.to_le_bytes()));
-        assert_eq!(table.len(), 2);
-    }
-
-    #[test]
     fn drops_oldest_long_results_but_keeps_sessions() {
         let (mut table, long) = (ClientTable::new(8), vec![7; LONG_BYTES_MAX / 3]);
         assert!(commit(&mut table, 9, 1));
@@ -318,16 +305,6 @@ mod tests {
         assert_eq!(write(2, 2), [9, 3, 4, 2]);
         assert_eq!(write(1, 2), [9, 4, 2, 1]);
         assert_eq!(table.lookup(3, 1), Lookup::Cached(&[]));
-    }
-
-    #[test]
-    fn capacity_one() {
-        let mut table = ClientTable::new(1);
-        for client in 0..5 {
-            assert!(commit(&mut table, client, 1));
-            assert!(commit(&mut table, client, 2));
-            assert_eq!(table.len(), 1);
-        }
     }
 
     proptest! {

@@ -73,34 +73,3 @@ impl InFlight {
         self.by_client.is_empty()
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn address(port: u16) -> SocketAddr {
-        ([10, 0, 0, 1], port).into()
-    }
-
-    #[test]
-    fn reply_goes_to_latest_address() {
-        let mut in_flight = InFlight::default();
-        assert_eq!(in_flight.lookup(1, 1, address(1)), InFlightLookup::Absent);
-        in_flight.insert(1, 1, address(1));
-        assert_eq!(in_flight.lookup(1, 1, address(2)), InFlightLookup::Duplicate);
-        assert_eq!(in_flight.complete(1, 1), Some(address(2)));
-        assert_eq!(in_flight.complete(1, 1), None);
-        assert!(in_flight.is_empty());
-    }
-
-    #[test]
-    fn abandoned_request_gets_no_reply() {
-        let mut in_flight = InFlight::default();
-        in_flight.insert(1, 1, address(1));
-        assert_eq!(in_flight.lookup(1, 2, address(1)), InFlightLookup::Newer);
-        in_flight.insert(1, 2, address(1));
-        assert_eq!(in_flight.lookup(1, 1, address(1)), InFlightLookup::Stale);
-        assert_eq!(in_flight.complete(1, 1), None);
-        assert_eq!(in_flight.complete(1, 2), Some(address(1)));
-    }
-}

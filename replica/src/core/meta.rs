@@ -69,7 +69,7 @@ pub struct ReplicaMeta {
 }
 
 impl ReplicaMeta {
-    /// Records the start of `incarnation`. `previous` is the previous one, or 0. Earlier releases recorded no
+    /// Records the start of `incarnation` after `previous`, which may be 0. Earlier releases recorded no
     /// incarnations, so any gap up to `previous` is attributed to them.
     pub fn record_incarnation(&mut self, previous: u32, incarnation: u32) {
         let last = self.last_incarnation();

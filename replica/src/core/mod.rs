@@ -57,7 +57,7 @@ mod transfer;
 mod view_change;
 
 pub use crate::config::WINDOW_OPS;
-pub use crate::wire::compat::{RECONFIGURABLE as CHANGEABLE, leader_of};
+pub use crate::wire::compat::leader_of;
 pub(crate) use crate::wire::log_report::LogReports;
 pub use crate::wire::log_report::{LogReport, LogState};
 pub use crate::wire::voters::Voters;

@@ -217,7 +217,7 @@ impl<M: StateMachine> Service<M> {
         Self::restore_parts(machine, std::iter::once(bytes), bytes.len() as u64, client_sessions_max)
     }
 
-    /// Like [`Self::restore_into`], from the parts that [`snapshot::decode()`] takes.
+    /// Like [`Self::restore_into`], from the chunks that [`snapshot::decode()`] takes.
     pub(crate) fn restore_parts(
         machine: M,
         parts: impl Iterator<Item: AsRef<[u8]>>,

@@ -60,7 +60,7 @@ impl<T: Size> SessionCache<T> {
         Some(&entry.value)
     }
 
-    /// Runs `change`, which may grow the value by up to `extra_bytes` bytes. Evicts other entries to make room.
+    /// Runs `change`, which may grow the value by up to `extra_bytes`. Evicts other entries to make room.
     pub fn grow<R>(
         &mut self,
         client: u64,

@@ -117,7 +117,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn cancel_write(&mut self, caller: Caller, is_conditional: bool) {
         let is_evicted = match self.deduplicate(caller, is_conditional) {
             Dedup::Known => return,
-            novelty => matches!(novelty, Dedup::UnknownSession),
+            outcome => matches!(outcome, Dedup::UnknownSession),
         };
         // The write may be among the inherited ops.
         if self.has_unapplied_inherited_ops()

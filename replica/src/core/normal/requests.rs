@@ -392,7 +392,7 @@ impl<M: StateMachine> Replica<M> {
         self.reads.cache.on_collision()
     }
 
-    /// Records that `entries` entries were invalidated before their first hit.
+    /// Records how many entries were invalidated before their first hit.
     pub fn on_cache_invalidated(&mut self, now: u64, entries: usize) {
         if entries > 0 && self.state.is_leader() {
             self.reads.cache.on_invalidated(now, entries);

@@ -11,8 +11,7 @@ fn leader_with_large_value() -> Replica {
     let mut replica = leading(3);
     replica.seed_address_validation(1);
     large::upload(&mut replica, 1, 1, &set(&"v".repeat(LENGTH as usize)));
-    replica.on_quorum(0, replica.log().last_op());
-    drain(&mut replica);
+    commit_all(&mut replica);
     replica
 }
 

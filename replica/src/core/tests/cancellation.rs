@@ -5,11 +5,9 @@ use std::time::Instant;
 use electrode::abi::HEADER_BYTES;
 
 use super::network::Network;
-use super::view_change::{do_view_change, vote};
 use super::*;
 use crate::RequestKind;
 use crate::client::session::{Group, RequestError, Session, Step};
-use crate::core::plant::{Plant, Plants};
 use crate::wire::cancellation::Cancellation;
 
 /// A session whose first write was refused because the state was full. The state now has room.
@@ -93,8 +91,7 @@ fn new_leader_respects_unapplied_cancellations() {
         Cancellation::entry(&Cancellation { client: 7, request: 1, is_evicted: false }.encode())
             .encode(&mut bytes);
         replica.on_logged(0, View(0), op(1), op(1), op(0), &bytes);
-        deliver(&mut replica, 0, 2, start_view_change(1));
-        replica.on_frozen(0, 0);
+        leave_view(&mut replica, 2, 1);
         deliver(&mut replica, 0, 2, do_view_change(1, vote(0, 0, 0)));
         submit(&mut replica, 0, 7, 1, &set("v"));
         assert_eq!(replica.status().counters.requests_accepted, accepted);

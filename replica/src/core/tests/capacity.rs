@@ -13,25 +13,11 @@ fn bounded(members: usize, state_bytes: u64) -> Replica {
 }
 
 fn set_key(key: u64, bytes: usize) -> Vec<u8> {
-    let mut command = Vec::new();
-    Command::Set { key: &key.to_le_bytes(), value: &vec![7; bytes] }.encode(&mut command).unwrap();
-    command
+    encoded(Command::Set { key: &key.to_le_bytes(), value: &vec![7; bytes] })
 }
 
 fn del_key(key: u64) -> Vec<u8> {
-    let mut command = Vec::new();
-    Command::Del { key: &key.to_le_bytes() }.encode(&mut command).unwrap();
-    command
-}
-
-/// Submits and commits a client's first write, and returns the reply.
-fn write(replica: &mut Replica, client: u64, command: &[u8]) -> (ReplyStatus, Vec<u8>) {
-    submit(replica, 0, client, 1, command);
-    let mut actions = drain(replica);
-    replica.on_quorum(0, replica.log().last_op());
-    actions.extend(drain(replica));
-    let [(_, status, result)] = &replies(&actions)[..] else { panic!("{actions:?}") };
-    (*status, result.clone())
+    encoded(Command::Del { key: &key.to_le_bytes() })
 }
 
 fn limit_report(state_bytes: u64) -> PeerMessage {
@@ -48,7 +34,7 @@ fn full() -> (ReplyStatus, Vec<u8>) {
 
 /// Sets keys until one is refused, and returns the number accepted.
 fn fill(replica: &mut Replica) -> u64 {
-    let accepted = (1..).find(|key| write(replica, *key, &set_key(*key, 200)) == full()).unwrap() - 1;
+    let accepted = (1..).find(|key| first_write(replica, *key, &set_key(*key, 200)) == full()).unwrap() - 1;
     assert!(replica.status().state_bytes <= replica.state_bytes_max().unwrap());
     accepted
 }
@@ -62,10 +48,10 @@ fn full_state_refuses_growth_but_allows_deletes() {
     assert_eq!((before.last_op, before.refused_writes), (op(accepted), 1), "it is in no log");
 
     // A retry of an applied write still gets its cached reply.
-    assert_eq!(write(&mut replica, 1, &set_key(1, 200)), done());
-    assert_eq!(write(&mut replica, 1000, &set_key(1000, 200)), full());
-    assert_eq!(write(&mut replica, 1001, &del_key(1)), done());
-    assert_eq!(write(&mut replica, 1002, &set_key(1000, 200)), done());
+    assert_eq!(first_write(&mut replica, 1, &set_key(1, 200)), done());
+    assert_eq!(first_write(&mut replica, 1000, &set_key(1000, 200)), full());
+    assert_eq!(first_write(&mut replica, 1001, &del_key(1)), done());
+    assert_eq!(first_write(&mut replica, 1002, &set_key(1000, 200)), done());
 }
 
 #[test]
@@ -130,7 +116,7 @@ fn follower_reports_limit_on_change_and_on_fingerprint() {
     assert_eq!(deliver(&mut replica, 0, 0, fingerprint.clone()), [], "nothing is known");
     // While all writes are refused, no fingerprint prompts a report.
     replica.set_state_bytes_max(MAX);
-    let report = Action::Send { to: id(0), message: limit_report(MAX) };
+    let report = send_to(0, limit_report(MAX));
     assert_eq!(drain(&mut replica), std::slice::from_ref(&report));
     assert_eq!(deliver(&mut replica, 0, 0, fingerprint), [report]);
 }
@@ -141,8 +127,7 @@ fn warns_once_each_time_state_fills() {
     let mut warnings = |client: u64, command: &[u8]| {
         submit(&mut replica, 0, client, 1, command);
         let actions = drain(&mut replica);
-        replica.on_quorum(0, replica.log().last_op());
-        drain(&mut replica);
+        commit_all(&mut replica);
         actions.iter().filter(|action| matches!(action, Action::Warn(Warning::Full { .. }))).count()
     };
     let set = |client: u64| set_key(client, 1000);
@@ -159,13 +144,8 @@ fn new_leader_applies_log_before_enforcing_limit() {
     let write = set(&"v".repeat(200));
     let entry =
         |at| LogEntry { view: View(0), first: op(at), last: op(at), payload: payload(&[(7, at, &write)]) };
-    let memory = StoredState::Log {
-        view: View(0),
-        last_normal_view: View(0),
-        snapshot: None,
-        log: (1..=100).map(entry).collect(),
-    };
-    let mut replica = Replica::start(0, ReplicaConfig { durable: true, ..config(0, 1) }, memory).unwrap();
+    let stored = stored_log(0, (1..=100).map(entry).collect());
+    let mut replica = Replica::start(0, ReplicaConfig { durable: true, ..config(0, 1) }, stored).unwrap();
     replica.set_state_bytes_max(10_000);
     submit(&mut replica, 0, 8, 1, &write);
     assert_eq!(replies(&drain(&mut replica))[0].1, ReplyStatus::TryAgain);

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::core::peers::UNBOUNDED;
-use crate::wire::peer::Vote;
 
 /// An arbitrary Unix time.
 const NOON: u64 = 1_800_000_000_000;
@@ -35,7 +34,7 @@ impl Group {
         deliver(&mut leader, now, 2, start_view_change(1));
         leader.on_frozen(now, 0);
         drain(&mut leader);
-        let vote = Vote { last_normal_view: View(0), last_op: op(1), commit: op(1) };
+        let vote = vote(0, 1, 1);
         deliver(&mut leader, now, 2, PeerMessage::DoViewChange { view: View(1), vote });
         assert!(leader.is_leading());
         leader.on_quorum(now, op(2));
@@ -59,14 +58,11 @@ impl Group {
         self.leader.set_wall_clock(wall_ms);
         submit(&mut self.leader, now_ms * MS, self.clients, 1, &set("v"));
         let actions = drain(&mut self.leader);
-        let prepared = actions.iter().find_map(|action| match action {
-            Action::Prepare { payload, last, .. } => Some((batch::open(payload).unwrap().0, *last)),
-            _ => None,
-        });
-        let (time_ms, last) = prepared.unwrap_or_else(|| panic!("{actions:?}"));
+        let prepared = select!(&actions, Action::Prepare { payload, last, .. } => (payload, *last)).next();
+        let (payload, last) = prepared.unwrap_or_else(|| panic!("{actions:?}"));
         self.leader.on_quorum(now_ms * MS, last);
         drain(&mut self.leader);
-        time_ms
+        batch::open(payload).unwrap().0
     }
 
     /// Delivers a clock report from `member`, and returns the resulting warnings.
@@ -78,13 +74,8 @@ impl Group {
         theirs_ms: u64,
     ) -> Vec<(ReplicaId, i64)> {
         self.leader.set_wall_clock(own_ms);
-        let wrong = |action| match action {
-            Action::Warn(Warning::WrongClock { member, ahead_ms }) => Some((member, ahead_ms)),
-            _ => None,
-        };
-        deliver(&mut self.leader, now_ms * MS, member, clock_report(theirs_ms))
-            .into_iter()
-            .filter_map(wrong)
+        let actions = deliver(&mut self.leader, now_ms * MS, member, clock_report(theirs_ms));
+        select!(actions, Action::Warn(Warning::WrongClock { member, ahead_ms }) => (member, ahead_ms))
             .collect()
     }
 }
@@ -158,17 +149,13 @@ fn clock_is_reported_in_handshake_and_on_fingerprint() {
     let mut replica = following(3);
     replica.set_wall_clock(NOON);
     let report = PeerMessage::Fingerprint { op: op(0), fingerprint: 0, oldest: op(0) };
-    assert_eq!(
-        deliver(&mut replica, 0, 0, report),
-        [Action::Send { to: id(0), message: clock_report(NOON) }]
-    );
+    assert_eq!(deliver(&mut replica, 0, 0, report), [send_to(0, clock_report(NOON))]);
 
     let mut replica = Replica::new(0, config(0, 3)).unwrap();
     replica.set_wall_clock(NOON);
     hello(&mut replica, 0, 2);
     let actions = drain(&mut replica);
-    let report =
-        position(&actions, |action| *action == Action::Send { to: id(2), message: clock_report(NOON) });
+    let report = position(&actions, |action| *action == send_to(2, clock_report(NOON)));
     assert!(
         report
             < position(&actions, |action| matches!(

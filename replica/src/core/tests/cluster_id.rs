@@ -1,11 +1,14 @@
 //! Tests of cluster IDs, which tell apart the directories of separate bootstraps (D8).
 
 use super::*;
-use crate::core::meta::ReplicaMeta;
 
 /// Returns a member's incarnation in the earlier cluster.
 fn old_incarnation(member: u8) -> u32 {
     incarnation_of(member) - 50
+}
+
+fn cluster_id_message(number: u64) -> PeerMessage {
+    PeerMessage::Founding { number, answers: 0, asks: false }
 }
 
 fn cluster_id(replica: &mut Replica) -> u64 {
@@ -19,9 +22,7 @@ fn from_old_cluster(me: u8, durable: bool) -> Replica {
     meta.set_cluster_id(77);
     let met = (0..3).map(|member| if member == me { 0 } else { old_incarnation(member) }).collect();
     let config = ReplicaConfig { born: old_incarnation(me), met, past: meta, durable, ..config(me, 3) };
-    let (view, last_normal_view) = (View(4), View(4));
-    let stored = StoredState::Log { view, last_normal_view, snapshot: None, log: Vec::new() };
-    Replica::start(0, config, stored).unwrap()
+    Replica::start(0, config, stored_log(4, Vec::new())).unwrap()
 }
 
 /// Delivers all messages between the replicas, and returns their other actions.
@@ -43,10 +44,6 @@ fn exchange(replicas: &mut [Replica]) -> Vec<(u8, Action)> {
         }
     }
     rest
-}
-
-fn others(members: &[u8]) -> ReplicaSet {
-    members.iter().copied().map(ReplicaId).collect()
 }
 
 /// Commits op 1 at the leader `group[0]` and its followers.
@@ -82,24 +79,13 @@ fn follower_requests_missing_cluster_id() {
     let request = PeerMessage::Founding { number: 0, answers: 0, asks: true };
     let fingerprint = PeerMessage::Fingerprint { op: op(0), fingerprint: 0, oldest: op(0) };
     let asks = |follower: &mut Replica| {
-        follower.on_peer_message(0, id(0), incarnation_of(0), fingerprint.clone());
-        std::iter::from_fn(|| follower.next_action())
-            .any(|action| action == Action::Send { to: id(0), message: request.clone() })
+        receive(follower, 0, 0, fingerprint.clone());
+        std::iter::from_fn(|| follower.next_action()).any(|action| action == send_to(0, request.clone()))
     };
     assert!(asks(&mut follower) && asks(&mut follower));
-    follower.on_peer_message(
-        0,
-        id(2),
-        incarnation_of(2),
-        PeerMessage::Founding { number: 77, answers: 0, asks: false },
-    );
+    receive(&mut follower, 0, 2, cluster_id_message(77));
     assert_eq!(cluster_id(&mut follower), 0, "it is not the leader");
-    follower.on_peer_message(
-        0,
-        id(0),
-        incarnation_of(0),
-        PeerMessage::Founding { number: 78, answers: 0, asks: false },
-    );
+    receive(&mut follower, 0, 0, cluster_id_message(78));
     assert_eq!(cluster_id(&mut follower), 78);
     assert!(!asks(&mut follower));
 }
@@ -118,7 +104,7 @@ fn old_directory_does_not_stop_new_cluster() {
         group[2].on_tick(100 * MS);
         actions.extend(exchange(&mut group));
         assert!(group[0].is_leading() && group[1].is_normal(), "{actions:?}");
-        let stops = (2, Action::Fatal(Fatal::OtherFounding { members: others(&[0, 1]) }));
+        let stops = (2, Action::Fatal(Fatal::OtherFounding { members: ids(&[0, 1]) }));
         assert_eq!(actions.contains(&stops), durable, "an in-memory log may be the last copy: {actions:?}");
         let warns = |by| actions.contains(&(by, Action::Warn(Warning::OtherFounding { member: id(2) })));
         assert!(durable || warns(0) && warns(1), "{actions:?}");
@@ -144,20 +130,10 @@ fn member_with_state_rejects_new_bootstrap() {
 fn foreign_peer_is_dropped_once_cluster_id_is_known() {
     let mut new = Replica::new(0, config(1, 5)).unwrap();
     introduce(&mut new, 0, 4);
-    new.on_peer_message(
-        0,
-        id(4),
-        incarnation_of(4),
-        PeerMessage::Founding { number: 77, answers: 0, asks: false },
-    );
+    receive(&mut new, 0, 4, cluster_id_message(77));
     introduce(&mut new, 0, 0);
     drain(&mut new);
-    new.on_peer_message(
-        0,
-        id(0),
-        incarnation_of(0),
-        PeerMessage::Founding { number: 78, answers: 0, asks: false },
-    );
+    receive(&mut new, 0, 0, cluster_id_message(78));
     assert_eq!(cluster_id(&mut new), 78);
     let forgets = [
         Action::SaveMember { peer: id(4), born: 0 },
@@ -175,10 +151,9 @@ fn unanswered_cluster_id_query_is_waived() {
     introduce(&mut leader, 0, 2);
     leader.on_tick(1000 * MS);
     commit(std::slice::from_mut(&mut leader));
-    let welcome =
-        PeerMessage::Welcome { config_hash: HASH, incarnation: incarnation_of(0), born: incarnation_of(3) };
+    let welcome = welcome_message(incarnation_of(0), 3);
     let queries = (0..).take_while(|_| {
-        leader.on_peer_message(1000 * MS, id(3), incarnation_of(3), welcome.clone());
+        receive(&mut leader, 1000 * MS, 3, welcome.clone());
         leader.peers[id(3)].incarnation().is_none()
     });
     assert_eq!(queries.count(), 8);
@@ -193,7 +168,7 @@ fn only_foreign_majority_stops_replica_after_voter_change() {
         let mut meta = ReplicaMeta::default();
         meta.record_incarnation(0, old_incarnation(1));
         meta.set_cluster_id(77);
-        meta.set_voters(Voters::new(op(9), others(&[1, 3])));
+        meta.set_voters(Voters::new(op(9), ids(&[1, 3])));
         let met = (0..members).map(|member| if member == 1 { 0 } else { old_incarnation(member) }).collect();
         let config = ReplicaConfig {
             born: old_incarnation(1),
@@ -202,11 +177,10 @@ fn only_foreign_majority_stops_replica_after_voter_change() {
             durable: true,
             ..config(1, members.into())
         };
-        let (view, last_normal_view) = (CHANGEABLE, CHANGEABLE);
-        let stored = StoredState::Log { view, last_normal_view, snapshot: None, log: Vec::new() };
+        let stored = stored_log(RECONFIGURABLE.0, Vec::new());
         let mut replica = Replica::start(0, config, stored).unwrap();
         for (foreign, stops) in foreign_members {
-            deliver(&mut replica, 0, foreign, PeerMessage::Founding { number: 5, answers: 0, asks: false });
+            deliver(&mut replica, 0, foreign, cluster_id_message(5));
             hello(&mut replica, 0, foreign);
             let actions = drain(&mut replica);
             let warning = Action::Warn(Warning::OtherFounding { member: id(foreign) });
@@ -219,8 +193,6 @@ fn only_foreign_majority_stops_replica_after_voter_change() {
 /// Without D14, members that hold ops 1 to 9 follow a leader that is about to order op 1.
 #[test]
 fn restored_member_rejects_leader_without_backup() {
-    use crate::core::plant::{Plant, Plants};
-
     for (plants, follows) in [(Plants::NONE, false), (Plant::R1.into(), true)] {
         let restored = |me| {
             let mut config = ReplicaConfig { plants, ..config(me, 3) };

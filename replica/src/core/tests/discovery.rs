@@ -24,8 +24,8 @@ fn search(listed: usize, sessions: u64, first_target: usize) -> Search {
             follower.addresses().next(id(member), op(member.into()), None, address(u16::from(member) + 1));
         deliver(&mut follower, 0, 0, PeerMessage::Place(entry));
     }
-    follower.state.unchecked().set_view(View(CHANGEABLE.0 + LEADER as u64));
-    let mut config = crate::node::config::ClusterConfig::new(1, (1..=listed as u16).map(address).collect());
+    follower.state.unchecked().set_view(View(RECONFIGURABLE.0 + LEADER as u64));
+    let mut config = crate::config::ClusterConfig::new(1, (1..=listed as u16).map(address).collect());
     config.observers = listed - 3;
     let (group, start, mut search) = (Group::new(&config), Instant::now(), Search::default());
     let mut waiting: Vec<Session> =

@@ -1,17 +1,14 @@
 //! Tests of the divergence check.
 
 use super::*;
-use crate::wire::peer::ViewStart;
 
 /// Returns a leader and a follower that have applied `ops` ops, with different commands at op `divergent`.
 fn pair(ops: u64, divergent: u64) -> (Replica, Replica) {
     let (mut leader, mut follower) = (leading(3), following(3));
     for at in 1..=ops {
         submit(&mut leader, 0, at, 1, &set("v"));
-        let prepared = drain(&mut leader).into_iter().find_map(|action| match action {
-            Action::Prepare { last, payload, .. } => Some((last, payload)),
-            _ => None,
-        });
+        let prepared =
+            select!(drain(&mut leader), Action::Prepare { last, payload, .. } => (last, payload)).next();
         let (last, payload) = prepared.expect("each request is prepared");
         let payload = if at == divergent { self::payload(&[(at, 1, &set("w"))]) } else { payload };
         leader.on_quorum(0, last);
@@ -32,17 +29,14 @@ fn exchange(leader: &mut Replica, follower: &mut Replica, now: u64) -> (Vec<Warn
             for message in sent(&to_follower, 1) {
                 if matches!(message, PeerMessage::Fingerprint { .. }) {
                     messages += 1;
-                    follower.on_peer_message(now * MS, id(0), incarnation_of(0), message.clone());
+                    receive(follower, now * MS, 0, message.clone());
                 }
             }
             let to_leader = drain(follower);
-            warnings.extend(to_leader.iter().filter_map(|action| match action {
-                Action::Warn(warning) => Some(*warning),
-                _ => None,
-            }));
+            warnings.extend(select!(&to_leader, Action::Warn(warning) => *warning));
             for message in sent(&to_leader, 0) {
                 messages += 1;
-                leader.on_peer_message(now * MS, id(1), incarnation_of(1), message.clone());
+                receive(leader, now * MS, 1, message.clone());
             }
             to_follower = drain(leader);
         }
@@ -87,19 +81,19 @@ fn equal_replicas_exchange_one_message() {
 fn divergence_before_snapshot_is_reported_as_range() {
     let (mut leader, follower) = pair(100, 37);
     let snapshot = follower.service().snapshot(op(100)).encode();
-    let memory = StoredState::Log {
+    let stored = StoredState::Log {
         view: View(0),
         last_normal_view: View(0),
         snapshot: Some((op(100), snapshot)),
         log: Vec::new(),
     };
-    let mut follower = Replica::start(0, ReplicaConfig { durable: true, ..config(1, 3) }, memory).unwrap();
+    let mut follower = Replica::start(0, ReplicaConfig { durable: true, ..config(1, 3) }, stored).unwrap();
     introduce(&mut follower, 0, 0);
     let start = ViewStart { origin: View(0), length: op(0), last_op: op(100), commit: op(100) };
     deliver(&mut follower, 0, 0, PeerMessage::StartView { view: View(0), start });
     follower.on_frozen(0, 0);
     drain(&mut follower);
-    assert_eq!(follower.status().role, RoleName::Follower);
+    assert_eq!(follower.role(), RoleName::Follower);
     let (warnings, _) = exchange(&mut leader, &mut follower, 450);
     let [warning @ Warning::Diverged { agreed: OpNumber(0), differ: OpNumber(100), .. }] = warnings[..]
     else {

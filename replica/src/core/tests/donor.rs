@@ -8,8 +8,7 @@ use crate::wire::message::SnapshotRequest;
 fn leader_compacts_and_announces_stable_op() {
     let mut replica = leading(3);
     for client in 1..=2 {
-        submit(&mut replica, 0, client, 1, &set("v"));
-        drain(&mut replica);
+        prepare_write(&mut replica, client);
     }
     replica.on_quorum(0, op(2));
     replica.on_acked(id(1), op(2));
@@ -28,9 +27,7 @@ fn leader_compacts_and_announces_stable_op() {
 fn log_is_bounded_despite_dead_member() {
     let mut replica = leading_with(ReplicaConfig { log_bytes_max: 100, ..config(0, 3) });
     for at in 1..=20 {
-        submit(&mut replica, 0, at, 1, &set("v"));
-        drain(&mut replica);
-        replica.on_quorum(0, op(at));
+        commit_write(&mut replica, at, at);
     }
     replica.on_acked(id(1), op(20));
     drain(&mut replica);
@@ -40,28 +37,24 @@ fn log_is_bounded_despite_dead_member() {
     drain(&mut replica);
 
     // The member returns and needs compacted ops.
-    let request = PeerMessage::NeedPrepares { view: View(0), have: op(3), upto: op(20) };
-    replica.on_peer_message(60 * MS, id(2), incarnation_of(2), request);
+    receive(&mut replica, 60 * MS, 2, need_prepares(3, 20));
     let gone = PeerMessage::StateGone { view: View(0), oldest };
-    assert_eq!(drain(&mut replica), [Action::Send { to: id(2), message: gone }]);
+    assert_eq!(drain(&mut replica), [send_to(2, gone)]);
 }
 
 #[test]
 fn pending_snapshot_is_announced() {
     let mut replica = leading(3);
-    let request = PeerMessage::GetSnapshot { op: op(0), offset: 0 };
-    replica.on_peer_message(0, id(1), incarnation_of(1), request.clone());
+    let request = get_snapshot(0, 0);
+    receive(&mut replica, 0, 1, request.clone());
     assert_eq!(drain(&mut replica), [], "there is no state yet");
-    submit(&mut replica, 0, 1, 1, &set("v"));
+    commit_write(&mut replica, 1, 1);
     drain(&mut replica);
-    replica.on_quorum(0, op(1));
-    drain(&mut replica);
-    replica.on_peer_message(0, id(1), incarnation_of(1), request);
-    let (view, total_bytes, offset) = (View(0), 0, 0);
-    let chunk = PeerMessage::SnapshotChunk { view, op: op(1), total_bytes, offset, bytes: Bytes::new() };
+    receive(&mut replica, 0, 1, request);
+    let chunk = keepalive(1);
     let actions = drain(&mut replica);
     assert!(matches!(actions[0], Action::EncodeSnapshot(_)), "{actions:?}");
-    assert_eq!(actions[1..], [Action::Send { to: id(1), message: chunk }]);
+    assert_eq!(actions[1..], [send_to(1, chunk)]);
 }
 
 /// The periodic snapshots for storage must not displace one that is being transferred.
@@ -69,29 +62,16 @@ fn pending_snapshot_is_announced() {
 fn snapshot_in_transfer_is_not_replaced() {
     let mut replica = leading(3);
     let offered = |replica: &mut Replica| {
-        replica.on_peer_message(
-            MS,
-            id(1),
-            incarnation_of(1),
-            PeerMessage::GetSnapshot { op: op(0), offset: 0 },
-        );
-        let chunk = |action| match action {
-            Action::Send { message: PeerMessage::SnapshotChunk { op, total_bytes, .. }, .. } => {
-                Some((op.0, total_bytes))
-            }
-            _ => None,
-        };
-        drain(replica).into_iter().find_map(chunk)
+        receive(replica, MS, 1, get_snapshot(0, 0));
+        let actions = drain(replica);
+        select!(sent(&actions, 1), PeerMessage::SnapshotChunk { op, total_bytes, .. } => (op.0, *total_bytes))
+            .next()
     };
-    submit(&mut replica, 0, 1, 1, &set("v"));
-    drain(&mut replica);
-    replica.on_quorum(0, op(1));
+    commit_write(&mut replica, 1, 1);
     assert_eq!(offered(&mut replica), Some((1, 0)), "it is being encoded");
     replica.on_snapshot(MS, op(1), Bytes::from_static(b"first"));
     assert_eq!(offered(&mut replica), Some((1, 5)));
-    submit(&mut replica, 0, 2, 1, &set("v"));
-    drain(&mut replica);
-    replica.on_quorum(0, op(2));
+    commit_write(&mut replica, 2, 2);
     replica.on_snapshot(MS, op(2), Bytes::from_static(b"second"));
     assert_eq!(offered(&mut replica), Some((1, 5)));
     // After ten idle seconds the snapshot expires, and the next request takes a new one.
@@ -103,11 +83,8 @@ fn snapshot_in_transfer_is_not_replaced() {
 /// Otherwise the log after the snapshot would be compacted, and the member would fetch snapshots for ever.
 #[test]
 fn log_is_reserved_while_receiver_restores() {
-    let mut replica = leading(3);
-    submit(&mut replica, 0, 1, 1, &set("v"));
-    drain(&mut replica);
-    replica.on_quorum(0, op(1));
-    replica.on_peer_message(0, id(1), incarnation_of(1), PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+    let mut replica = leader_with_one_op();
+    receive(&mut replica, 0, 1, get_snapshot(0, 0));
     replica.on_snapshot(0, op(1), vec![0; 200 << 20].into());
     for (ms, reserved) in [(19_999, Some(op(1))), (20_000, None)] {
         replica.on_tick(ms * MS);
@@ -130,7 +107,7 @@ fn reserved_log_may_grow_to_state_limit() {
         (replica.status().log_first_op.0, replica.status().log_bytes)
     };
     write(&mut replica, 1..=1);
-    replica.on_peer_message(0, id(1), incarnation_of(1), PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+    receive(&mut replica, 0, 1, get_snapshot(0, 0));
     assert_eq!(write(&mut replica, 2..=500).0, 2);
     replica.on_acked(id(1), op(400));
     assert_eq!(write(&mut replica, 501..=501).0, 401, "only what it lacks");
@@ -140,17 +117,9 @@ fn reserved_log_may_grow_to_state_limit() {
 /// Each attempt copies the state, so requests must not trigger one each.
 #[test]
 fn failed_snapshot_is_retried_after_delay() {
-    let mut replica = leading(3);
-    submit(&mut replica, 0, 1, 1, &set("v"));
-    drain(&mut replica);
-    replica.on_quorum(0, op(1));
+    let mut replica = leader_with_one_op();
     let mut encodes = |at, fails| {
-        replica.on_peer_message(
-            at,
-            id(1),
-            incarnation_of(1),
-            PeerMessage::GetSnapshot { op: op(0), offset: 0 },
-        );
+        receive(&mut replica, at, 1, get_snapshot(0, 0));
         let encodes = drain(&mut replica).iter().any(|action| matches!(action, Action::EncodeSnapshot(_)));
         if fails {
             replica.on_snapshot_failed(at);
@@ -167,28 +136,23 @@ fn failed_snapshot_is_retried_after_delay() {
 fn busy_donor_paces_snapshot() {
     let mut replica = leading(3);
     let commit = |replica: &mut Replica, at: u64| {
-        submit(replica, 0, at, 1, &set("v"));
-        drain(replica);
-        replica.on_quorum(0, op(at));
+        commit_write(replica, at, at);
         drain(replica);
     };
     let bytes_sent = |replica: &mut Replica| {
-        let bytes = |action| match action {
-            Action::Send { message: PeerMessage::SnapshotChunk { bytes, .. }, .. } => bytes.len(),
-            _ => 0,
-        };
-        drain(replica).into_iter().map(bytes).sum::<usize>()
+        select!(sent(&drain(replica), 1), PeerMessage::SnapshotChunk { bytes, .. } => bytes.len())
+            .sum::<usize>()
     };
     commit(&mut replica, 1);
     let request = |offset| PeerMessage::GetSnapshot { op: op(u64::from(offset > 0)), offset };
-    replica.on_peer_message(0, id(1), incarnation_of(1), request(0));
+    receive(&mut replica, 0, 1, request(0));
     replica.on_snapshot(0, op(1), vec![7; 1_000_000].into());
     drain(&mut replica);
-    replica.on_peer_message(0, id(1), incarnation_of(1), request(0));
+    receive(&mut replica, 0, 1, request(0));
     assert_eq!(bytes_sent(&mut replica), 32 << 10, "an idle donor is not paced");
 
     commit(&mut replica, 2);
-    replica.on_peer_message(MS, id(1), incarnation_of(1), request(32 << 10));
+    receive(&mut replica, MS, 1, request(32 << 10));
     let burst = bytes_sent(&mut replica);
     assert_eq!(burst, 4 * replica.peers.chunk_bytes(id(1)));
     replica.on_tick(MS + 150_000);
@@ -200,13 +164,13 @@ fn busy_donor_paces_snapshot() {
 
     let before = replica.log().payload_bytes();
     (3..100).for_each(|at| commit(&mut replica, at));
-    replica.on_peer_message(5 * MS, id(1), incarnation_of(1), request(64 << 10));
+    receive(&mut replica, 5 * MS, 1, request(64 << 10));
     let (more, grown) = (bytes_sent(&mut replica), replica.log().payload_bytes() - before);
     assert!(more > burst && more >= 3 * grown, "{more} bytes stay ahead of a log that grew by {grown}");
 
     replica.set_device_pacing(true);
     commit(&mut replica, 100);
-    replica.on_peer_message(6 * MS, id(1), incarnation_of(1), request(96 << 10));
+    receive(&mut replica, 6 * MS, 1, request(96 << 10));
     assert_eq!(bytes_sent(&mut replica), 32 << 10);
     assert_eq!(replica.transfer_bytes_per_s().map(u64::from), Some(burst as u64 * 5000));
 }
@@ -214,14 +178,11 @@ fn busy_donor_paces_snapshot() {
 /// Each snapshot takes memory, so two recovering members are served in turn.
 #[test]
 fn second_receiver_waits_for_first_encoding() {
-    let mut replica = leading(3);
-    submit(&mut replica, 0, 1, 1, &set("v"));
-    drain(&mut replica);
-    replica.on_quorum(0, op(1));
+    let mut replica = leader_with_one_op();
     drain(&mut replica);
     let request_snapshot = |replica: &mut Replica, member: u8, op: OpNumber| {
         let request = PeerMessage::GetSnapshot { op, offset: 0 };
-        replica.on_peer_message(MS, id(member), incarnation_of(member), request);
+        receive(replica, MS, member, request);
         let mut actions = drain(replica);
         let encodes = matches!(actions[0], Action::EncodeSnapshot(_));
         match actions.pop() {
@@ -246,21 +207,16 @@ fn second_receiver_waits_for_first_encoding() {
 /// A slow encoder must not make the transfer time out.
 #[test]
 fn slow_encoder_sends_keepalive() {
-    let mut replica = leading(3);
-    submit(&mut replica, 0, 1, 1, &set("v"));
-    drain(&mut replica);
-    replica.on_quorum(0, op(1));
-    let request = PeerMessage::GetSnapshot { op: op(1), offset: 0 };
-    replica.on_peer_message(0, id(1), incarnation_of(1), request.clone());
+    let mut replica = leader_with_one_op();
+    let request = get_snapshot(1, 0);
+    receive(&mut replica, 0, 1, request.clone());
     let (_chunks, stream) = SnapshotStream::new(1_000_000);
     replica.on_snapshot_stream(0, op(1), stream);
     drain(&mut replica);
-    replica.on_peer_message(MS, id(1), incarnation_of(1), request.clone());
+    receive(&mut replica, MS, 1, request.clone());
     assert_eq!(drain(&mut replica), [], "no keepalive is due yet");
-    replica.on_peer_message(100 * MS, id(1), incarnation_of(1), request);
-    let (view, total_bytes, offset, bytes) = (View(0), 0, 0, Bytes::new());
-    let chunk = PeerMessage::SnapshotChunk { view, op: op(1), total_bytes, offset, bytes };
-    assert!(drain(&mut replica).contains(&Action::Send { to: id(1), message: chunk }));
+    receive(&mut replica, 100 * MS, 1, request);
+    assert!(drain(&mut replica).contains(&send_to(1, keepalive(1))));
 }
 
 /// Requests a backup chunk, and returns the op, the total length and the bytes.
@@ -280,10 +236,7 @@ fn backup_chunk(replica: &mut Replica, request: SnapshotRequest) -> (u64, u64, V
 
 #[test]
 fn backup_chunks_fit_request_size() {
-    let mut replica = leading(3);
-    submit(&mut replica, 0, 1, 1, &set("v"));
-    drain(&mut replica);
-    replica.on_quorum(0, op(1));
+    let mut replica = leader_with_one_op();
     let request = SnapshotRequest { nonce: 7, op: op(0), oldest: op(1), offset: 0, bytes: 43 };
     assert_eq!(backup_chunk(&mut replica, request), (1, 0, Vec::new()), "it is being encoded");
     replica.on_snapshot(MS, op(1), Bytes::from_static(b"first"));
@@ -299,11 +252,8 @@ fn backup_chunks_fit_request_size() {
 
 /// Returns a leader that is still encoding a snapshot for member 1.
 fn encoding_donor() -> (Replica, std::sync::mpsc::SyncSender<Bytes>) {
-    let mut replica = leading(3);
-    submit(&mut replica, 0, 1, 1, &set("v"));
-    drain(&mut replica);
-    replica.on_quorum(0, op(1));
-    deliver(&mut replica, 0, 1, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+    let mut replica = leader_with_one_op();
+    deliver(&mut replica, 0, 1, get_snapshot(0, 0));
     let (chunks, stream) = SnapshotStream::new(1 << 20);
     chunks.send(vec![7; 64 << 10].into()).unwrap();
     replica.on_snapshot_stream(0, op(1), stream);
@@ -318,7 +268,7 @@ fn second_reader_served_at(first_reader: impl Fn(u64) -> Option<PeerMessage>) ->
         if let Some(message) = first_reader(*second) {
             deliver(&mut replica, now, 1, message);
         }
-        let actions = deliver(&mut replica, now, 2, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+        let actions = deliver(&mut replica, now, 2, get_snapshot(0, 0));
         actions.iter().any(|action| matches!(action, Action::EncodeSnapshot(_)))
     })
 }
@@ -326,7 +276,7 @@ fn second_reader_served_at(first_reader: impl Fn(u64) -> Option<PeerMessage>) ->
 #[test]
 fn stalled_receiver_yields_to_waiting_one() {
     let reads = |offset| Some(PeerMessage::GetSnapshot { op: op(1), offset });
-    let repairs = PeerMessage::NeedPrepares { view: View(0), have: op(1), upto: op(2) };
+    let repairs = need_prepares(1, 2);
     assert_eq!(second_reader_served_at(|_| None), Some(3), "it is gone");
     assert_eq!(second_reader_served_at(|_| reads(0)), Some(3), "it sends but does not receive");
     assert_eq!(second_reader_served_at(|_| Some(repairs.clone())), Some(3), "it has caught up by the log");
@@ -338,28 +288,20 @@ fn stalled_receiver_yields_to_waiting_one() {
 #[test]
 fn repairs_do_not_keep_unread_snapshot_alive() {
     let (mut replica, _chunks) = encoding_donor();
-    deliver(
-        &mut replica,
-        9000 * MS,
-        1,
-        PeerMessage::NeedPrepares { view: View(0), have: op(1), upto: op(2) },
-    );
+    deliver(&mut replica, 9000 * MS, 1, need_prepares(1, 2));
     replica.on_tick(10_000 * MS);
     assert_eq!(replica.snapshot_receivers().map(|(_, holds)| holds).min(), None);
 }
 
 #[test]
 fn request_for_discarded_offset_counts_as_stall() {
-    let mut replica = leading(3);
-    submit(&mut replica, 0, 1, 1, &set("v"));
-    drain(&mut replica);
-    replica.on_quorum(0, op(1));
-    deliver(&mut replica, 0, 1, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+    let mut replica = leader_with_one_op();
+    deliver(&mut replica, 0, 1, get_snapshot(0, 0));
     replica.on_snapshot_stream(0, op(1), SnapshotStream::as_read(&vec![7; 8 << 20].into()));
     for (ms, offset) in [(0, 5 << 20), (1, 1), (2000, 1)] {
         deliver(&mut replica, ms * MS, 1, PeerMessage::GetSnapshot { op: op(1), offset });
     }
-    deliver(&mut replica, 3001 * MS, 2, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+    deliver(&mut replica, 3001 * MS, 2, get_snapshot(0, 0));
     assert_eq!(
         replica.snapshot_receivers().collect::<Vec<_>>(),
         [(id(2), op(1))],

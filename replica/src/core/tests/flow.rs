@@ -7,7 +7,6 @@ use crate::core::config::WINDOW_BYTES_MAX;
 use crate::core::snapshot::SnapshotStream;
 use crate::core::transfer::{Chunk, ChunkResult, Download, Fetch, Restorer};
 use crate::machine::{Factory, Image};
-use crate::wire::peer::ViewStart;
 
 /// Keeps a leader of three busy for a second, while its followers acknowledge after these delays in milliseconds. Returns the committed
 /// ops and the batches that each follower was sent.
@@ -122,12 +121,7 @@ fn follower_continues_stalled_fetch() {
 
 fn donor_of(ops: u64) -> Replica {
     let mut donor = leading(3);
-    for client in 1..=ops {
-        submit(&mut donor, 0, client, 1, &set(&"v".repeat(300)));
-        drain(&mut donor);
-        donor.on_quorum(0, op(client));
-    }
-    drain(&mut donor);
+    (1..=ops).for_each(|client| _ = first_write(&mut donor, client, &set(&"v".repeat(300))));
     donor
 }
 
@@ -141,7 +135,7 @@ fn snapshot_transfer_is_pipelined_and_survives_loss() {
     // One block per round trip would take 384.
     for (period, round_trips_max) in [(u64::MAX, 12), (13_001, 25), (997, 450)] {
         let (mut donor, mut ctx) = (donor_of(1), Context::new(0, config(1, 3)));
-        deliver(&mut donor, 0, 1, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+        deliver(&mut donor, 0, 1, get_snapshot(0, 0));
         donor.on_snapshot_stream(0, op(1), SnapshotStream::as_read(&snapshot));
         let mut download = Download::new(&ctx);
         let (round_trips, chunks) = transfer(&mut donor, &mut ctx, period, |ctx, response| {

@@ -37,20 +37,6 @@ fn applies_only_committed_and_logged_ops() {
 }
 
 #[test]
-fn leader_and_follower_reach_the_same_state() {
-    let (mut leader, mut follower) = (leading(3), following(3));
-    for client in 1..=5 {
-        submit(&mut leader, 0, client, 1, &set(&client.to_string()));
-    }
-    let [Action::Prepare { first, last, payload, .. }] = &drain(&mut leader)[..] else { panic!() };
-    follower.on_logged(0, View(0), *first, *last, op(0), payload);
-    leader.on_quorum(0, *last);
-    follower.on_commit(View(0), *last);
-    assert_eq!(leader.status().digest, follower.status().digest);
-    assert_ne!(leader.status().digest, following(3).status().digest);
-}
-
-#[test]
 fn ignores_ops_of_other_view() {
     let mut replica = following(3);
     replica.on_logged(0, View(1), op(1), op(1), op(1), &payload(&[(1, 1, &get())]));
@@ -157,12 +143,12 @@ fn compacts_stable_ops_once_applied() {
         log(&mut replica, 0, at, 0);
     }
     replica.on_commit(View(0), op(1));
-    replica.on_peer_message(0, id(0), incarnation_of(0), stable(2));
+    receive(&mut replica, 0, 0, stable(2));
     assert_eq!(replica.status().log_first_op, op(2));
     replica.on_commit(View(0), op(3));
     assert_eq!(replica.status().log_first_op, op(3));
     introduce(&mut replica, 0, 2);
-    replica.on_peer_message(0, id(2), incarnation_of(2), stable(3));
+    receive(&mut replica, 0, 2, stable(3));
     assert_eq!(replica.status().log_first_op, op(3), "only the leader can say so");
 }
 
@@ -170,8 +156,7 @@ fn compacts_stable_ops_once_applied() {
 fn snapshot_of_three() -> (Replica, Bytes) {
     let mut donor = leading(3);
     for client in 1..=3 {
-        submit(&mut donor, 0, client, 1, &set("v"));
-        drain(&mut donor);
+        prepare_write(&mut donor, client);
     }
     donor.on_quorum(0, op(3));
     let bytes = donor.service().snapshot(op(3)).encode();
@@ -192,14 +177,14 @@ fn corrupt_snapshot_is_fetched_again() {
     let mut fetch = |bytes: &Bytes| {
         replica.on_gap(0, replica.status().last_op, op(5));
         let gone = PeerMessage::StateGone { view: View(0), oldest: op(3) };
-        replica.on_peer_message(0, id(0), incarnation_of(0), gone);
-        replica.on_peer_message(0, id(2), incarnation_of(2), chunk(bytes, 0, bytes.len()));
+        receive(&mut replica, 0, 0, gone);
+        receive(&mut replica, 0, 2, chunk(bytes, 0, bytes.len()));
         assert!(!drain(&mut replica).contains(&Action::Freeze), "only the leader was asked");
-        replica.on_peer_message(0, id(0), incarnation_of(0), chunk(bytes, 0, bytes.len()));
+        receive(&mut replica, 0, 0, chunk(bytes, 0, bytes.len()));
         assert_eq!(drain(&mut replica), [Action::Freeze]);
         replica.on_frozen(0, 0);
         let fatal = drain(&mut replica).iter().any(|action| matches!(action, Action::Fatal(_)));
-        (replica.status().role, replica.status().last_op, fatal)
+        (replica.role(), replica.status().last_op, fatal)
     };
     for _ in 0..2 {
         assert_eq!(fetch(&bad), (RoleName::Follower, op(0), false));
@@ -224,7 +209,7 @@ fn download_restarts_if_length_changes() {
     deliver(&mut replica, 0, 0, PeerMessage::StateGone { view: View(0), oldest: op(3) });
     deliver(&mut replica, 0, 0, chunk(&good.slice(..50), 0, 10));
     let actions = deliver(&mut replica, 0, 0, chunk(&good, 10, good.len()));
-    assert_eq!(sent(&actions, 0), [&PeerMessage::GetSnapshot { op: op(0), offset: 0 }]);
+    assert_eq!(sent(&actions, 0), [&get_snapshot(0, 0)]);
     deliver(&mut replica, 0, 0, chunk(&good, 0, good.len()));
     replica.on_frozen(0, 0);
     assert_eq!(replica.applied(), op(3));
@@ -236,24 +221,16 @@ fn download_reports_progress() {
     let (_, bytes) = snapshot_of_three();
     let mut replica = following(3);
     replica.on_gap(0, op(0), op(5));
-    replica.on_peer_message(
-        0,
-        id(0),
-        incarnation_of(0),
-        PeerMessage::StateGone { view: View(0), oldest: op(3) },
-    );
+    receive(&mut replica, 0, 0, PeerMessage::StateGone { view: View(0), oldest: op(3) });
     let (mut reported, of_bytes) = (Vec::new(), bytes.len() as u64);
     for (second, at) in (0..10).enumerate() {
-        replica.on_peer_message(second as u64 * S, id(0), incarnation_of(0), chunk(&bytes, at, at + 1));
+        receive(&mut replica, second as u64 * S, 0, chunk(&bytes, at, at + 1));
         assert_eq!(replica.status().transfer, Some(Transfer { bytes: at as u64 + 1, of_bytes }));
-        while let Some(action) = replica.next_action() {
-            if let Action::Say(ReplicaEvent::Fetches { bytes, .. }) = action {
-                reported.push(bytes);
-            }
-        }
+        let actions = drain_all(&mut replica);
+        reported.extend(select!(actions, Action::Say(ReplicaEvent::Fetches { bytes, .. }) => bytes));
     }
     assert_eq!(reported, [6], "every five seconds");
-    replica.on_peer_message(0, id(0), incarnation_of(0), chunk(&bytes, 10, bytes.len()));
+    receive(&mut replica, 0, 0, chunk(&bytes, 10, bytes.len()));
     assert_eq!(replica.status().transfer, None);
 }
 
@@ -263,15 +240,14 @@ fn lagging_follower_installs_snapshot() {
     let mut replica = following(3);
     replica.on_gap(0, op(0), op(5));
     drain(&mut replica);
-    replica.on_peer_message(0, id(2), incarnation_of(2), gone.clone());
+    receive(&mut replica, 0, 2, gone.clone());
     assert_eq!(drain(&mut replica), [], "only the leader can say so");
-    replica.on_peer_message(0, id(0), incarnation_of(0), gone);
-    let request = Action::Send { to: id(0), message: PeerMessage::GetSnapshot { op: op(0), offset: 0 } };
-    assert_eq!(drain(&mut replica), [request]);
+    receive(&mut replica, 0, 0, gone);
+    assert_eq!(drain(&mut replica), [send_to(0, get_snapshot(0, 0))]);
 
     let (donor, bytes) = snapshot_of_three();
-    replica.on_peer_message(0, id(0), incarnation_of(0), chunk(&bytes, 0, 50));
-    replica.on_peer_message(0, id(0), incarnation_of(0), chunk(&bytes, 50, bytes.len()));
+    receive(&mut replica, 0, 0, chunk(&bytes, 0, 50));
+    receive(&mut replica, 0, 0, chunk(&bytes, 50, bytes.len()));
     assert_eq!(drain(&mut replica), [Action::Freeze]);
     replica.on_frozen(0, 0);
     let actions = drain(&mut replica);

@@ -1,14 +1,6 @@
 //! Tests of version-gated writes, which release 0.1.0 cannot apply.
 
 use super::*;
-use crate::core::Voters;
-use crate::wire::peer::Vote;
-
-fn gated_write() -> Vec<u8> {
-    let mut bytes = Vec::new();
-    Command::GatedSet { key: b"k", value: b"v" }.encode(&mut bytes).unwrap();
-    bytes
-}
 
 fn report_support(replica: &mut Replica, peer: u8) {
     deliver(replica, 0, peer, PeerMessage::Voters { who: Voters::initial(3), members: 3 });
@@ -49,12 +41,12 @@ fn first_gated_write_starts_version_2_view() {
     replica.on_quorum(0, op(1));
     assert!(drain(&mut replica).contains(&Action::Freeze));
     replica.on_frozen(0, 1);
-    assert_eq!(sent(&drain(&mut replica), 1), [&PeerMessage::StartViewChange { view: CHANGEABLE }; 2]);
-    let vote = Vote { last_normal_view: View(0), last_op: op(1), commit: op(1) };
-    let vote = PeerMessage::DoViewChangeAmong { view: CHANGEABLE, vote, who: Voters::initial(3) };
+    assert_eq!(sent(&drain(&mut replica), 1), [&PeerMessage::StartViewChange { view: RECONFIGURABLE }; 2]);
+    let vote = vote(0, 1, 1);
+    let vote = PeerMessage::DoViewChangeAmong { view: RECONFIGURABLE, vote, who: Voters::initial(3) };
     // The redirect makes the held client retry.
     assert_eq!(status(&deliver(&mut replica, 0, 1, vote)), [ReplyStatus::NotLeader]);
-    assert!(replica.is_leading() && replica.view() == CHANGEABLE);
+    assert!(replica.is_leading() && replica.view() == RECONFIGURABLE);
     submit(&mut replica, 0, 2, 1, &gated_write());
     assert_eq!(prepares(&drain(&mut replica)).last(), Some(&(3, 3)), "after the view's barrier");
 }

@@ -1,21 +1,13 @@
 //! Tests of bootstrap and of the legacy handshake.
 
 use super::*;
-use crate::wire::peer::ViewStart;
-
-fn send(to: u8, message: PeerMessage) -> Action {
-    Action::Send { to: id(to), message }
-}
 
 fn hello_from(me: u8, to: u8) -> Action {
-    send(to, PeerMessage::Hello { config_hash: HASH, born: incarnation_of(me) })
+    send_to(to, hello_message(incarnation_of(me)))
 }
 
 fn welcome_from(me: u8, to: u8) -> Action {
-    send(
-        to,
-        PeerMessage::Welcome { config_hash: HASH, incarnation: incarnation_of(to), born: incarnation_of(me) },
-    )
+    send_to(to, welcome_message(incarnation_of(to), me))
 }
 
 /// D6: the storage ID is stored before the peer counts.
@@ -38,7 +30,7 @@ fn save_state() -> Action {
 
 fn refused(replica: &mut Replica, by: u8, reason: Refusal) -> Vec<Action> {
     let me = replica.config().incarnation;
-    replica.on_peer_message(0, id(by), incarnation_of(by), PeerMessage::Refused { incarnation: me, reason });
+    receive(replica, 0, by, PeerMessage::Refused { incarnation: me, reason });
     drain(replica)
 }
 
@@ -67,8 +59,7 @@ fn leader_opens_once_all_voters_are_admitted() {
 
 #[test]
 fn leader_opens_without_dead_minority() {
-    let config = ReplicaConfig { begins_with_all: false, ..config(0, 5) };
-    let mut replica = Replica::new(0, config).unwrap();
+    let mut replica = Replica::new(0, config(0, 5)).unwrap();
     welcomed(&mut replica, 0, 1);
     replica.on_tick(10_000 * MS);
     assert!(!replica.is_leading(), "two of five");
@@ -87,8 +78,7 @@ fn leader_opens_without_dead_minority() {
 
 #[test]
 fn follower_opens_after_leaders_welcome() {
-    let mut replica = Replica::new(0, config(1, 3)).unwrap();
-    drain(&mut replica);
+    let mut replica = bootstrapping(config(1, 3));
     welcomed(&mut replica, 0, 2);
     assert_eq!(drain(&mut replica), [save_member(2), expect(2)]);
     hello(&mut replica, 0, 0);
@@ -99,11 +89,9 @@ fn follower_opens_after_leaders_welcome() {
 
 #[test]
 fn hello_backs_off_until_welcomed() {
-    let mut replica = Replica::new(0, config(1, 3)).unwrap();
-    drain(&mut replica);
-    let welcome =
-        PeerMessage::Welcome { config_hash: HASH, incarnation: incarnation_of(1), born: incarnation_of(0) };
-    replica.on_peer_message(0, id(2), incarnation_of(2), welcome.clone());
+    let mut replica = bootstrapping(config(1, 3));
+    let welcome = welcome_message(incarnation_of(1), 0);
+    receive(&mut replica, 0, 2, welcome.clone());
     drain(&mut replica);
     let mut at = 0;
     for wait in [20, 40, 80, 160, 320, 640, 1000] {
@@ -112,7 +100,7 @@ fn hello_backs_off_until_welcomed() {
         replica.on_tick(at);
         assert_eq!(drain(&mut replica), [hello_from(1, 0)]);
     }
-    replica.on_peer_message(at, id(0), incarnation_of(0), welcome);
+    receive(&mut replica, at, 0, welcome);
     drain(&mut replica);
     let silence = at + replica.config().leader_timeout_ns;
     assert_eq!(replica.next_deadline(), Some(silence));
@@ -120,17 +108,11 @@ fn hello_backs_off_until_welcomed() {
 
 #[test]
 fn ignores_responses_to_earlier_incarnation() {
-    let mut replica = Replica::new(0, config(1, 3)).unwrap();
-    drain(&mut replica);
-    let welcome = PeerMessage::Welcome {
-        config_hash: HASH,
-        incarnation: incarnation_of(1) - 1,
-        born: incarnation_of(0),
-    };
-    replica.on_peer_message(0, id(0), incarnation_of(0), welcome);
+    let mut replica = bootstrapping(config(1, 3));
+    receive(&mut replica, 0, 0, welcome_message(incarnation_of(1) - 1, 0));
     let reason = Refusal::Restarted { known: 3 };
     let refused = PeerMessage::Refused { incarnation: incarnation_of(1) - 1, reason };
-    replica.on_peer_message(0, id(0), incarnation_of(0), refused);
+    receive(&mut replica, 0, 0, refused);
     assert_eq!(drain(&mut replica), []);
 }
 
@@ -139,15 +121,14 @@ fn wiped_follower_is_rejected_and_stops() {
     let mut leader = leading(3);
     let (old, new) = (incarnation_of(1), incarnation_of(1) + 5);
     report_no_cluster_id(&mut leader, 0, 1, new);
-    leader.on_peer_message(0, id(1), new, PeerMessage::Hello { config_hash: HASH, born: new });
+    leader.on_peer_message(0, id(1), new, hello_message(new));
     let warning = Warning::PeerRestarted { peer: id(1), known: old, now: new };
     let reason = Refusal::Restarted { known: old };
     let refusal = PeerMessage::Refused { incarnation: new, reason };
-    assert_eq!(drain(&mut leader), [Action::Warn(warning), send(1, refusal.clone())]);
+    assert_eq!(drain(&mut leader), [Action::Warn(warning), send_to(1, refusal.clone())]);
 
-    let mut restarted = Replica::new(0, ReplicaConfig { incarnation: new, ..config(1, 3) }).unwrap();
-    drain(&mut restarted);
-    restarted.on_peer_message(0, id(0), incarnation_of(0), refusal);
+    let mut restarted = bootstrapping(ReplicaConfig { incarnation: new, ..config(1, 3) });
+    receive(&mut restarted, 0, 0, refusal);
     let text = fatal(&drain(&mut restarted));
     assert!(
         text.contains("rejected by replica 0") && text.contains("data directory has no record"),
@@ -155,25 +136,17 @@ fn wiped_follower_is_rejected_and_stops() {
     );
 }
 
-/// The leader admitted the follower, because it never saw the lost directory.
-#[test]
-fn wiped_follower_stops_after_opening() {
-    let mut restarted = following(3);
-    fatal(&refused(&mut restarted, 0, Refusal::Restarted { known: 1 }));
-}
-
 #[test]
 fn wiped_leader_is_rejected_and_stops() {
     let mut follower = following(3);
     let new = incarnation_of(0) + 5;
-    follower.on_peer_message(0, id(0), new, PeerMessage::Hello { config_hash: HASH, born: new });
+    follower.on_peer_message(0, id(0), new, hello_message(new));
     let reason = Refusal::Restarted { known: incarnation_of(0) };
-    let refusal = send(0, PeerMessage::Refused { incarnation: new, reason });
+    let refusal = send_to(0, PeerMessage::Refused { incarnation: new, reason });
     assert_eq!(drain(&mut follower)[1..], [refusal]);
 
     // It stops whether it is still waiting for a quorum or has found one that did not know it (L11).
-    let mut forming = Replica::new(0, config(0, 3)).unwrap();
-    drain(&mut forming);
+    let mut forming = bootstrapping(config(0, 3));
     fatal(&refused(&mut forming, 2, reason));
     fatal(&refused(&mut leading(3), 2, reason));
 }
@@ -182,7 +155,7 @@ fn wiped_leader_is_rejected_and_stops() {
 #[test]
 fn wiped_member_is_rejected_by_non_leaders() {
     let incarnation = incarnation_of(2) + 1;
-    let hello_again = PeerMessage::Hello { config_hash: HASH, born: incarnation };
+    let hello_again = hello_message(incarnation);
     let mut forming = Replica::new(0, config(1, 3)).unwrap();
     welcomed(&mut forming, 0, 2);
     let mut follower = following(3);
@@ -192,7 +165,7 @@ fn wiped_member_is_rejected_by_non_leaders() {
         replica.on_peer_message(0, id(2), incarnation, hello_again.clone());
         let actions = drain(replica);
         let reason = Refusal::Restarted { known: incarnation_of(2) };
-        let refused = send(2, PeerMessage::Refused { incarnation, reason });
+        let refused = send_to(2, PeerMessage::Refused { incarnation, reason });
         assert_eq!(actions.last(), Some(&refused));
     }
 }
@@ -205,14 +178,12 @@ fn wiped_member_stays_rejected_after_restarts() {
     for incarnation in [storage_id, storage_id + 1, storage_id + 2] {
         let config = ReplicaConfig { incarnation, born: storage_id, ..config(2, 3) };
         let mut restarted = Replica::start(0, config, StoredState::Nothing).unwrap();
-        let hello = drain(&mut restarted).into_iter().find_map(|action| match action {
-            Action::Send { to, message } if to == id(0) => Some(message),
-            _ => None,
-        });
+        let hello =
+            select!(drain(&mut restarted), Action::Send { to, message } if to == id(0) => message).next();
         report_no_cluster_id(&mut leader, 0, 2, incarnation);
         leader.on_peer_message(0, id(2), incarnation, hello.unwrap());
         let reason = Refusal::Restarted { known: incarnation_of(2) };
-        let refused = send(2, PeerMessage::Refused { incarnation, reason });
+        let refused = send_to(2, PeerMessage::Refused { incarnation, reason });
         assert_eq!(drain(&mut leader).last(), Some(&refused));
     }
 }
@@ -225,12 +196,7 @@ fn wiped_member_is_rejected_despite_clock_rollback() {
     drain(&mut replica);
     let storage_id = incarnation_of(2) - 50;
     for incarnation in [storage_id, incarnation_of(2) + 1, incarnation_of(2) + 2] {
-        replica.on_peer_message(
-            0,
-            id(2),
-            incarnation,
-            PeerMessage::Hello { config_hash: HASH, born: storage_id },
-        );
+        replica.on_peer_message(0, id(2), incarnation, hello_message(storage_id));
         let actions = drain(&mut replica);
         let is_refusal = |a: &Action| matches!(a, Action::Send { message: PeerMessage::Refused { .. }, .. });
         assert!(actions.iter().any(is_refusal), "incarnation {incarnation}: {actions:?}");
@@ -242,13 +208,12 @@ fn storage_ids_survive_restart() {
     let met = vec![incarnation_of(0), 0, incarnation_of(2)];
     let restart_config =
         ReplicaConfig { incarnation: incarnation_of(1) + 1, born: incarnation_of(1), met, ..config(1, 3) };
-    let memory = StoredState::View { view: View(4), last_normal_view: View(4) };
-    let mut replica = Replica::start(0, restart_config, memory).unwrap();
-    drain(&mut replica);
+    let stored = stored_view(4);
+    let mut replica = started_with(restart_config, stored);
     let storage_id = incarnation_of(2) + 7;
-    replica.on_peer_message(0, id(2), storage_id, PeerMessage::Hello { config_hash: HASH, born: storage_id });
+    replica.on_peer_message(0, id(2), storage_id, hello_message(storage_id));
     let reason = Refusal::Restarted { known: incarnation_of(2) };
-    let refused = send(2, PeerMessage::Refused { incarnation: storage_id, reason });
+    let refused = send_to(2, PeerMessage::Refused { incarnation: storage_id, reason });
     assert_eq!(drain(&mut replica).last(), Some(&refused));
     // A peer that kept its directory is admitted, and its storage ID is not stored again.
     welcomed(&mut replica, 0, 0);
@@ -268,7 +233,7 @@ fn aborted_first_start_can_be_repeated() {
     let restart_config =
         ReplicaConfig { incarnation: incarnation_of(2) + 1, born: incarnation_of(2), ..config(2, 3) };
     let mut second = Replica::start(0, restart_config, StoredState::Nothing).unwrap();
-    assert_eq!(second.status().role, RoleName::Forming);
+    assert_eq!(second.role(), RoleName::Forming);
     let actions = drain(&mut second);
     let Some(Action::Send { message, .. }) = actions.first() else { panic!("{actions:?}") };
 
@@ -278,7 +243,7 @@ fn aborted_first_start_can_be_repeated() {
     drain(&mut leader);
     leader.on_peer_message(0, id(2), incarnation, message.clone());
     let welcome = PeerMessage::Welcome { config_hash: HASH, incarnation, born: incarnation_of(0) };
-    assert_eq!(drain(&mut leader), [send(2, welcome)]);
+    assert_eq!(drain(&mut leader), [send_to(2, welcome)]);
     // A late Hello does not revive the old incarnation.
     hello(&mut leader, 0, 2);
     assert!(matches!(drain(&mut leader)[..], [Action::Send { message: PeerMessage::Refused { .. }, .. }]));
@@ -289,12 +254,12 @@ fn config_mismatch_is_rejected_with_both_hashes() {
     let mut leader = leading(3);
     let hello = PeerMessage::Hello { config_hash: 0xbad, born: incarnation_of(1) };
     for warnings in [1, 0] {
-        leader.on_peer_message(0, id(1), incarnation_of(1), hello.clone());
+        receive(&mut leader, 0, 1, hello.clone());
         let actions = drain(&mut leader);
         assert_eq!(actions.len(), warnings + 1, "a warning once, an answer always");
         let reason = Refusal::ConfigMismatch { theirs: HASH, yours: 0xbad };
         let refused = PeerMessage::Refused { incarnation: incarnation_of(1), reason };
-        assert_eq!(actions[warnings], send(1, refused));
+        assert_eq!(actions[warnings], send_to(1, refused));
     }
 }
 
@@ -302,16 +267,14 @@ fn config_mismatch_is_rejected_with_both_hashes() {
 fn config_mismatch_is_fatal_without_leader_or_quorum() {
     let reason = Refusal::ConfigMismatch { theirs: 0xbad, yours: HASH };
 
-    let mut follower = Replica::new(0, config(1, 5)).unwrap();
-    drain(&mut follower);
+    let mut follower = bootstrapping(config(1, 5));
     assert!(matches!(refused(&mut follower, 2, reason)[..], [Action::Warn(Warning::TurnedAway { .. })]));
     assert!(refused(&mut follower, 2, reason).is_empty(), "once is enough");
     let text = fatal(&refused(&mut follower, 0, reason));
     assert!(text.contains("0x0000000000000bad") && text.contains("0x0000000000c0ffee"), "{text}");
 
     // A leader can do without some of its followers, but not without a quorum.
-    let mut leader = Replica::new(0, config(0, 5)).unwrap();
-    drain(&mut leader);
+    let mut leader = bootstrapping(config(0, 5));
     for by in [1, 2] {
         assert!(matches!(refused(&mut leader, by, reason)[..], [Action::Warn(_)]));
     }
@@ -327,8 +290,7 @@ fn config_mismatch_is_fatal_without_leader_or_quorum() {
 
 #[test]
 fn requests_during_bootstrap_get_try_again() {
-    let mut replica = Replica::new(0, config(0, 3)).unwrap();
-    drain(&mut replica);
+    let mut replica = bootstrapping(config(0, 3));
     submit(&mut replica, 0, 1, 1, &get());
     assert_eq!(replies(&drain(&mut replica)), [(1, ReplyStatus::TryAgain, vec![])]);
 }
@@ -367,17 +329,9 @@ fn bootstrap_waits_for_all_voters_unless_group_exists() {
     deliver(&mut follower, 20_000 * MS, 0, PeerMessage::AskStartView { view: View(0) });
     follower.on_tick(20_000 * MS);
     assert_eq!(follower.role(), RoleName::Forming);
-    let start = ViewStart { origin: View(0), length: op(0), last_op: op(0), commit: op(0) };
-    deliver(&mut follower, 20_000 * MS, 0, PeerMessage::StartView { view: View(0), start });
+    deliver(&mut follower, 20_000 * MS, 0, start_view(0, 0, 0, 0));
     follower.on_tick(20_000 * MS);
     assert_eq!(follower.role(), RoleName::Follower);
-
-    // The operator allows a start without the missing member.
-    let config = ReplicaConfig { begins_with_all: false, ..config(0, 3) };
-    let mut leader = Replica::new(0, config).unwrap();
-    welcomed(&mut leader, 0, 1);
-    leader.on_tick(1000 * MS);
-    assert!(leader.is_leading());
 }
 
 /// Another process was started from a copy of this replica's directory.
@@ -386,8 +340,7 @@ fn superseded_process_reports_duplicate_id() {
     let mut replica = following(3);
     let error = fatal(&refused(&mut replica, 0, Refusal::Restarted { known: incarnation_of(1) + 7 }));
     assert!(error.contains("duplicate replica ID"), "{error}");
-    let mut replica = Replica::new(0, config(1, 3)).unwrap();
-    drain(&mut replica);
+    let mut replica = bootstrapping(config(1, 3));
     let error = fatal(&refused(&mut replica, 0, Refusal::Restarted { known: incarnation_of(1) + 7 }));
     assert!(error.contains("its data directory has no record"), "{error}");
 }

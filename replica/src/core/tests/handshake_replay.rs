@@ -2,14 +2,9 @@
 //! member, and must be cheap to handle.
 
 use super::*;
-use crate::wire::peer::ViewStart;
-
-/// A later incarnation than the one that [`config`] assigns.
-const INCARNATION: u32 = 900;
 
 fn replay_hello(replica: &mut Replica, now: u64, from: u8, incarnation: u32, storage_id: u32) -> Vec<Action> {
-    let hello = PeerMessage::Hello { config_hash: HASH, born: storage_id };
-    replica.on_old_message(now, id(from), incarnation, hello);
+    replica.on_old_message(now, id(from), incarnation, hello_message(storage_id));
     drain(replica)
 }
 
@@ -44,11 +39,7 @@ fn restarted(met: Vec<u32>) -> Replica {
         durable: true,
         ..config(2, 3)
     };
-    let stored =
-        StoredState::Log { view: View(1), last_normal_view: View(1), snapshot: None, log: Vec::new() };
-    let mut replica = Replica::start(0, config, stored).unwrap();
-    drain(&mut replica);
-    replica
+    started_with(config, stored_log(1, Vec::new()))
 }
 
 /// The leader died while this replica was down, and its old messages are replayed.
@@ -57,29 +48,23 @@ fn replay_does_not_revive_dead_leader() {
     let mut replica = restarted(vec![incarnation_of(0), incarnation_of(1), 0]);
     let start = ViewStart { origin: View(0), length: op(0), last_op: op(0), commit: op(0) };
     let start_view = PeerMessage::StartView { view: View(1), start };
-    let earlier =
-        PeerMessage::Welcome { config_hash: HASH, incarnation: INCARNATION - 1, born: incarnation_of(1) };
+    let earlier = welcome_message(INCARNATION - 1, 1);
     for now in (0..2000).step_by(10) {
         let actions = replay_hello(&mut replica, now * MS, 1, incarnation_of(1), incarnation_of(1));
         assert!(!admits_peer(&actions), "{actions:?}");
         for message in [&earlier, &start_view] {
             // After a restart, the endpoint does not recognise these as replays.
             replica.on_member_heard(now * MS, id(1), incarnation_of(1));
-            replica.on_peer_message(now * MS, id(1), incarnation_of(1), message.clone());
+            receive(&mut replica, now * MS, 1, message.clone());
         }
         replica.on_tick(now * MS);
         let actions = drain(&mut replica);
         assert!(!admits_peer(&actions), "{actions:?}");
-        assert_eq!(replica.status().role, RoleName::ViewChange);
+        assert_eq!(replica.role(), RoleName::ViewChange);
     }
     // Once replica 0 returns, the two move to the next view.
     introduce(&mut replica, 2000 * MS, 0);
-    replica.on_peer_message(
-        2000 * MS,
-        id(0),
-        incarnation_of(0),
-        PeerMessage::StartViewChange { view: View(1) },
-    );
+    receive(&mut replica, 2000 * MS, 0, start_view_change(1));
     (2000..3000).step_by(10).for_each(|now| replica.on_tick(now * MS));
     assert!(replica.view() > View(1));
 }
@@ -89,16 +74,15 @@ fn replay_does_not_revive_dead_leader() {
 fn hello_from_earlier_cluster_stops_no_member() {
     // The clocks may have advanced or been set back in between.
     for old in [incarnation_of(0) - 50, incarnation_of(0) + 50] {
-        let mut replica = Replica::new(0, config(1, 3)).unwrap();
-        drain(&mut replica);
+        let mut replica = bootstrapping(config(1, 3));
         let actions = replay_hello(&mut replica, 0, 0, old, old);
         assert!(!admits_peer(&actions), "{actions:?}");
-        assert_eq!(replica.status().role, RoleName::Forming, "the old cluster's leader is not followed");
+        assert_eq!(replica.role(), RoleName::Forming, "the old cluster's leader is not followed");
         hello(&mut replica, 0, 0);
         assert_eq!(kinds(&drain(&mut replica))[1..3], [1, 0], "the present leader is welcome");
         welcomed_by(&mut replica, 0, 0, incarnation_of(0));
         assert!(admits_peer(&drain(&mut replica)));
-        assert_eq!(replica.status().role, RoleName::Follower);
+        assert_eq!(replica.role(), RoleName::Follower);
         // The refusal names the old incarnation, so the current leader ignores it.
         for action in replay_hello(&mut replica, 0, 0, old, old) {
             let Action::Send { message: PeerMessage::Refused { incarnation, reason }, .. } = action else {
@@ -106,7 +90,7 @@ fn hello_from_earlier_cluster_stops_no_member() {
                 continue;
             };
             let mut leader = leading(3);
-            leader.on_peer_message(0, id(1), incarnation_of(1), PeerMessage::Refused { incarnation, reason });
+            receive(&mut leader, 0, 1, PeerMessage::Refused { incarnation, reason });
             assert_eq!(drain(&mut leader), []);
         }
     }
@@ -161,19 +145,16 @@ fn pending_requests_follow_welcome() {
     let assert_repeats = |replica: &mut Replica, message: PeerMessage| {
         hello(replica, 0, 1);
         let actions = drain(replica);
-        let index =
-            actions.iter().position(|action| *action == Action::Send { to: id(1), message: message.clone() });
+        let index = actions.iter().position(|action| *action == send_to(1, message.clone()));
         assert!(index.is_some_and(|at| at > 0), "{message:?}: {actions:?}");
         hello(replica, 0, 1);
         assert_eq!(kinds(&drain(replica)), [0, 1, 0, 0], "once");
     };
-    assert_repeats(&mut voter, PeerMessage::StartViewChange { view: View(1) });
-    let stored = StoredState::View { view: View(0), last_normal_view: View(0) };
+    assert_repeats(&mut voter, start_view_change(1));
+    let stored = stored_view(0);
     let start = |recover_at_ns| {
         let config = ReplicaConfig { incarnation: INCARNATION, recover_at_ns, ..config(2, 3) };
-        let mut replica = Replica::start(0, config, stored.clone()).unwrap();
-        drain(&mut replica);
-        replica
+        started_with(config, stored.clone())
     };
     assert_repeats(
         &mut start(0),

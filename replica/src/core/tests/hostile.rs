@@ -4,11 +4,10 @@ use fastrand::Rng;
 
 use super::network::Network;
 use super::*;
-use crate::wire::peer::{ViewStart, Vote};
 
 /// A message whose numbers are close enough to the replica's own to get past its checks.
 fn forge(rng: &mut Rng, replica: &Replica) -> PeerMessage {
-    let base = if rng.u8(..30) == 0 { CHANGEABLE } else { replica.view() };
+    let base = if rng.u8(..30) == 0 { RECONFIGURABLE } else { replica.view() };
     let [view, other] = [[1, 1, 1, 2, 0], [0, 0, 1, 2, 3]]
         .map(|steps| View((base.0 + steps[rng.usize(..5)]).saturating_sub(1)));
     let [a, b, c] = [(); 3].map(|()| op((replica.log().last_op().0 + rng.u64(..8)).saturating_sub(4)));
@@ -61,12 +60,7 @@ fn forged_messages_trip_no_assertion() {
             (0..3).for_each(|client| submit(replica, network.now, 3 * round + client, 1, &set("v")));
             for _ in 0..rng.u8(..12) {
                 let from = if rng.bool() { replica.leader().0 } else { rng.u8(..4) };
-                replica.on_peer_message(
-                    network.now,
-                    id(from),
-                    incarnation_of(from),
-                    forge(&mut rng, replica),
-                );
+                receive(replica, network.now, from, forge(&mut rng, replica));
                 replica.check_invariants();
                 roles.insert(replica.role());
             }

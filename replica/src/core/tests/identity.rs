@@ -2,9 +2,7 @@
 
 use super::*;
 use crate::core::identity::Entropy;
-use crate::core::plant::{Plant, Plants};
 use crate::wire::history::{History, Position, StartedView, VIEWS_MAX};
-use crate::wire::peer::ViewStart;
 use crate::wire::recovery::{Datagram, RecoveryRequest, RecoveryStatus, Step};
 
 fn at(view: u64, last: u64) -> Position {
@@ -16,15 +14,8 @@ fn start(me: u8, mut meta: ReplicaMeta, incarnation: u32, random: u64) -> Replic
     meta.record_incarnation(0, incarnation);
     meta.starts.record_start(Entropy { unix_ms: 0, random: random << 32 });
     let config = ReplicaConfig { past: meta, incarnation, durable: true, ..config(me, 3) };
-    let entry =
-        |at| LogEntry { view: View(0), first: op(at), last: op(at), payload: payload(&[(at, 1, &set("v"))]) };
-    let stored = StoredState::Log {
-        view: View(0),
-        last_normal_view: View(0),
-        snapshot: None,
-        log: (1..=3).map(entry).collect(),
-    };
-    Replica::start(0, config, stored).unwrap()
+
+    Replica::start(0, config, stored_log(0, entries(0, 3))).unwrap()
 }
 
 /// Delivers the messages between the two until there are none. Returns the actions of `other`.

@@ -132,8 +132,7 @@ fn leader_respects_receive_limit_until_expiry() {
     let mut leader = leading(3);
     deliver(&mut leader, 0, 2, PeerMessage::Backlog { view: View(0), limit: Some(op(1)), delay_ns: 0 });
     for (number, targets) in [(1, 0b110), (2, 0b010)] {
-        submit(&mut leader, 0, number, 1, &set("v"));
-        drain(&mut leader);
+        prepare_write(&mut leader, number);
         assert_eq!(leader.prepare_targets(op(number)).mask(), targets);
         ReplicaSet::from_mask(targets).iter().for_each(|member| leader.on_acked(member, op(number)));
         leader.on_quorum(0, op(number));
@@ -190,7 +189,6 @@ fn commits_and_snapshots_end_at_batch_boundaries() {
 /// D15. With J3, a crash would leave op 1 in the machine's files and not in the log.
 #[test]
 fn on_disk_machine_applies_only_stored_ops() {
-    use crate::core::plant::{Plant, Plants};
     use crate::machine::on_disk::{OnDisk, file_counter::FileCounter};
 
     for plants in [Plants::NONE, Plant::J3.into()] {
@@ -201,12 +199,8 @@ fn on_disk_machine_applies_only_stored_ops() {
             crate::core::Replica::start_with(0, config, StoredState::Nothing, machines).unwrap();
         for message in [
             PeerMessage::Founding { number: 0, answers: incarnation_of(1), asks: false },
-            PeerMessage::Hello { config_hash: HASH, born: incarnation_of(0) },
-            PeerMessage::Welcome {
-                config_hash: HASH,
-                incarnation: incarnation_of(1),
-                born: incarnation_of(0),
-            },
+            hello_message(incarnation_of(0)),
+            welcome_message(incarnation_of(1), 0),
         ] {
             replica.on_peer_message(0, id(0), incarnation_of(0), message);
         }

@@ -178,7 +178,7 @@ fn late_fragment_does_not_disturb_next_command() {
 #[test]
 fn applied_write_returns_its_result() {
     for length in (900..1500).step_by(37) {
-        let payload_bytes_max = crate::node::config::PAYLOAD_BYTES_MIN as usize;
+        let payload_bytes_max = crate::config::PAYLOAD_BYTES_MIN as usize;
         let mut replica = leading_with(ReplicaConfig { payload_bytes_max, ..config(0, 3) });
         let value = "v".repeat(length);
         upload(&mut replica, 1, 1, &set(&value));

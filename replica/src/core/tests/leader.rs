@@ -63,9 +63,7 @@ fn deduplicates_in_flight_cached_and_stale_requests() {
 fn evicted_session_is_rejected() {
     let mut replica = leading_with(ReplicaConfig { client_sessions_max: 1, ..config(0, 3) });
     for (at, client) in [(1, 10), (2, 11)] {
-        submit(&mut replica, 0, client, 1, &set("v"));
-        drain(&mut replica);
-        replica.on_quorum(0, op(at));
+        commit_write(&mut replica, client, at);
     }
     drain(&mut replica);
     submit(&mut replica, 0, 10, 2, &set("v"));
@@ -97,11 +95,7 @@ fn invalid_request_gets_no_op() {
 #[test]
 fn follower_redirects_to_leader() {
     let mut replica = following(3);
-    replica.on_request(
-        0,
-        address(5),
-        ClientRequest { client: 5, request: 1, attempt: 1, command: &set("v") },
-    );
+    submit(&mut replica, 0, 5, 1, &set("v"));
     let [Action::Reply { bytes, .. }] = &drain(&mut replica)[..] else { panic!() };
     let Ok(Packet::Reply(reply)) = Packet::parse(bytes) else { panic!() };
     assert_eq!((reply.status, reply.leader, reply.request), (ReplyStatus::NotLeader, id(0), 1));
@@ -220,8 +214,7 @@ fn busy_leader_delays_commit_notice() {
 #[test]
 fn commit_is_piggybacked_or_announced_when_idle() {
     let mut replica = leading(3);
-    submit(&mut replica, 0, 1, 1, &set("v"));
-    drain(&mut replica);
+    prepare_write(&mut replica, 1);
     replica.on_quorum(10, op(1));
     submit(&mut replica, 20, 2, 1, &set("v"));
     let actions = drain(&mut replica);
@@ -246,5 +239,27 @@ fn commit_is_piggybacked_or_announced_when_idle() {
         assert_eq!(replica.next_deadline(), Some(at));
         replica.on_tick(at);
         assert_eq!(drain(&mut replica), [Action::CommitNotice { commit: op(2) }]);
+    }
+}
+
+#[test]
+fn evicted_first_write_is_not_reapplied() {
+    const CAPACITY: u64 = 4;
+    let mut replica = leading_with(ReplicaConfig { client_sessions_max: CAPACITY as usize, ..config(0, 3) });
+    for newest in 1..=30 * CAPACITY {
+        assert_eq!(
+            first_write(&mut replica, newest, &set("v")).0,
+            ReplyStatus::Ok,
+            "a new session is never refused"
+        );
+        for age in 0..newest.min(8 * CAPACITY) {
+            let expected = if age < CAPACITY { ReplyStatus::Ok } else { ReplyStatus::SessionUnknown };
+            assert_eq!(
+                first_write(&mut replica, newest - age, &set("v")).0,
+                expected,
+                "{age} sessions before {newest}"
+            );
+        }
+        assert_eq!(replica.applied(), op(newest));
     }
 }

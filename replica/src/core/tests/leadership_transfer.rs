@@ -1,11 +1,6 @@
 //! Tests of leadership transfer.
 
 use super::*;
-use crate::wire::peer::{ViewStart, Vote};
-
-fn acked(replica: &mut Replica, by: u8, upto: u64) {
-    replica.on_acked(id(by), op(upto));
-}
 
 /// Returns the client, status and leader of each reply.
 fn redirections(actions: &[Action]) -> Vec<(u16, ReplyStatus, u8)> {
@@ -20,21 +15,20 @@ fn redirections(actions: &[Action]) -> Vec<(u16, ReplyStatus, u8)> {
 #[test]
 fn transfer_drains_writes_and_redirects_held_requests() {
     let mut replica = leading(3);
-    submit(&mut replica, 0, 7, 1, &set("v"));
-    drain(&mut replica);
+    prepare_write(&mut replica, 7);
     assert!(!replica.transfer_leadership(0));
     submit(&mut replica, 0, 8, 1, &set("w"));
     submit(&mut replica, 0, 9, READ | 1, &get());
     assert_eq!(drain(&mut replica), [], "the requests are held");
 
     // Replica 2 is up to date. Replica 1, which would lead the next view, is not.
-    acked(&mut replica, 2, 1);
+    replica.on_acked(id(2), op(1));
     replica.on_quorum(0, op(1));
     assert_eq!(replies(&drain(&mut replica)), [(7, ReplyStatus::Ok, vec![1])]);
     assert!(!replica.transfer_leadership(0));
     assert_eq!(drain(&mut replica), [Action::Freeze]);
     replica.on_frozen(0, 0);
-    let vote = Vote { last_normal_view: View(0), last_op: op(1), commit: op(1) };
+    let vote = vote(0, 1, 1);
     let actions = drain(&mut replica);
     let saved = actions.iter().position(|action| matches!(action, Action::SaveState { .. })).unwrap();
     let (before, after) = actions.split_at(saved);
@@ -42,8 +36,7 @@ fn transfer_drains_writes_and_redirects_held_requests() {
     assert_eq!(sent(after, 2), [&start_view_change(2), &PeerMessage::DoViewChange { view: View(2), vote }]);
     assert!(!replica.transfer_leadership(0), "it is the best log, perhaps the only one");
 
-    let start = ViewStart { origin: View(0), length: op(1), last_op: op(1), commit: op(1) };
-    let actions = deliver(&mut replica, 0, 2, PeerMessage::StartView { view: View(2), start });
+    let actions = deliver(&mut replica, 0, 2, start_view(2, 0, 1, 1));
     assert_eq!(redirections(&actions), [(8, ReplyStatus::NotLeader, 2), (9, ReplyStatus::NotLeader, 2)]);
     assert!(!actions.iter().any(|action| matches!(action, Action::SaveState { .. })), "and only once");
     assert!(replica.transfer_leadership(0));
@@ -54,9 +47,7 @@ fn transfer_ends_immediately_without_successor() {
     assert!(following(3).transfer_leadership(0), "it leads nothing");
     assert!(leading(1).transfer_leadership(0), "it is alone");
     let mut replica = leading(3);
-    submit(&mut replica, 0, 7, 1, &set("v"));
-    drain(&mut replica);
-    replica.on_quorum(0, op(1));
+    commit_write(&mut replica, 7, 1);
     drain(&mut replica);
     assert!(replica.transfer_leadership(0), "no member is known to have everything");
     assert!(leading(3).transfer_leadership(10_000 * MS), "nobody was heard for long");
@@ -66,8 +57,7 @@ fn transfer_ends_immediately_without_successor() {
 #[test]
 fn transfer_times_out_on_uncommitted_ops() {
     let mut replica = leading(3);
-    submit(&mut replica, 0, 7, 1, &set("v"));
-    drain(&mut replica);
+    prepare_write(&mut replica, 7);
     assert!(!replica.transfer_leadership(0));
     assert_eq!(drain(&mut replica), []);
     assert!(!replica.transfer_leadership(150 * MS));
@@ -78,17 +68,16 @@ fn transfer_times_out_on_uncommitted_ops() {
 fn chosen_successor_must_catch_up_in_time() {
     for catches_up in [true, false] {
         let mut replica = leading(3);
-        submit(&mut replica, 0, 7, 1, &set("v"));
-        drain(&mut replica);
+        prepare_write(&mut replica, 7);
         assert!(!replica.transfer_leadership_to(0, Some(id(2))));
-        acked(&mut replica, 1, 1);
+        replica.on_acked(id(1), op(1));
         replica.on_quorum(0, op(1));
         drain(&mut replica);
         submit(&mut replica, 0, 8, 1, &set("w"));
         assert!(!replica.transfer_leadership_to(0, Some(id(2))));
         assert_eq!(drain(&mut replica), [], "replica 1 is up to date, but was not chosen");
         if catches_up {
-            acked(&mut replica, 2, 1);
+            replica.on_acked(id(2), op(1));
             assert!(!replica.transfer_leadership_to(0, Some(id(2))));
             assert_eq!(drain(&mut replica), [Action::Freeze]);
             replica.on_frozen(0, 0);

@@ -1,21 +1,11 @@
 //! Tests of learners, which replicate the log but affect no quorum.
 
 use super::*;
-use crate::wire::peer::ViewStart;
-
-/// Three voters and one learner.
-fn with_learner(me: u8) -> ReplicaConfig {
-    ReplicaConfig { observers: 1, ..config(me, 3) }
-}
-
-const LEARNER: u8 = 3;
 
 /// Returns the learner, following view 0.
 fn following_learner() -> Replica {
-    let mut replica = Replica::new(0, with_learner(LEARNER)).unwrap();
-    (0..3).for_each(|peer| introduce(&mut replica, 0, peer));
-    drain(&mut replica);
-    assert_eq!(replica.status().role, RoleName::Follower);
+    let replica = connected(with_learner(LEARNER));
+    assert_eq!(replica.role(), RoleName::Follower);
     assert!(replica.status().observes);
     replica
 }
@@ -55,24 +45,22 @@ fn learner_follows_without_joining_elections() {
     let view = View(1);
     deliver(&mut learner, 10_000 * MS, 2, PeerMessage::StartViewChange { view });
     deliver(&mut learner, 10_000 * MS, 2, PeerMessage::Suspect { view: View(0) });
-    assert_eq!((learner.view(), learner.status().role), (View(0), RoleName::Follower));
+    assert_eq!((learner.view(), learner.role()), (View(0), RoleName::Follower));
     let start = ViewStart { origin: View(0), length: op(0), last_op: op(0), commit: op(0) };
     deliver(&mut learner, 10_000 * MS, 1, PeerMessage::StartView { view, start });
     learner.on_frozen(10_000 * MS, 0);
     drain(&mut learner);
-    assert_eq!((learner.view(), learner.status().role), (view, RoleName::Follower));
+    assert_eq!((learner.view(), learner.role()), (view, RoleName::Follower));
 }
 
 #[test]
 fn learner_cannot_start_view_change() {
-    let mut follower = Replica::new(0, with_learner(1)).unwrap();
-    [0, 2, LEARNER].into_iter().for_each(|peer| introduce(&mut follower, 0, peer));
-    drain(&mut follower);
+    let mut follower = connected(with_learner(1));
     let late = 2 * follower.ctx.config.leader_timeout_ns;
     follower.on_tick(late);
     for message in [
         PeerMessage::Suspect { view: View(0) },
-        PeerMessage::StartViewChange { view: View(1) },
+        start_view_change(1),
         PeerMessage::Recovery { nonce: 1, view: View(9) },
     ] {
         assert!(!deliver(&mut follower, late, LEARNER, message).contains(&Action::Freeze));
@@ -84,12 +72,9 @@ fn learner_cannot_start_view_change() {
 /// A learner has made no promises, so its directory may be lost, rolled back or replaced.
 #[test]
 fn wiped_learner_is_admitted() {
-    let mut leader = Replica::new(0, with_learner(0)).unwrap();
-    (1..=LEARNER).for_each(|peer| introduce(&mut leader, 0, peer));
-    drain(&mut leader);
+    let mut leader = connected(with_learner(0));
     let incarnation = incarnation_of(LEARNER) + 1;
-    let hello = PeerMessage::Hello { config_hash: HASH, born: incarnation };
-    leader.on_peer_message(0, id(LEARNER), incarnation, hello);
+    leader.on_peer_message(0, id(LEARNER), incarnation, hello_message(incarnation));
     let actions = drain(&mut leader);
     assert!(matches!(sent(&actions, LEARNER)[..], [PeerMessage::Welcome { .. }, ..]), "{actions:?}");
 }
@@ -97,23 +82,23 @@ fn wiped_learner_is_admitted() {
 #[test]
 fn added_learner_is_admitted_in_every_role() {
     // Members other than the initial voters take part only in reconfigurable views.
-    let late = View(CHANGEABLE.0 + 1);
+    let late = View(RECONFIGURABLE.0 + 1);
     let mut candidate = following(3);
-    candidate.on_peer_message(0, id(0), incarnation_of(0), PeerMessage::StartViewChange { view: late });
+    receive(&mut candidate, 0, 0, PeerMessage::StartViewChange { view: late });
     candidate.on_frozen(0, 0);
-    assert_eq!(candidate.status().role, RoleName::ViewChange);
+    assert_eq!(candidate.role(), RoleName::ViewChange);
     let stored = StoredState::View { view: late, last_normal_view: late };
     let recovering = Replica::start(0, config(2, 3), stored).unwrap();
     for mut replica in
         [Replica::new(0, config(0, 3)).unwrap(), leading(3), following(3), candidate, recovering]
     {
-        let role = replica.status().role;
+        let role = replica.role();
         replica.add_member(0);
         introduce(&mut replica, 0, LEARNER);
         let admitted = Action::ExpectIncarnation { peer: id(LEARNER), incarnation: incarnation_of(LEARNER) };
         assert!(drain(&mut replica).contains(&admitted), "{role:?}");
         let (view, nonce) = (replica.view(), u64::from(incarnation_of(2)) << 32 | 1);
-        let vote = crate::wire::peer::Vote { last_normal_view: View(0), last_op: op(0), commit: op(0) };
+        let vote = vote(0, 0, 0);
         for message in [
             PeerMessage::Host { unix_ms: 1, state_bytes: 1 },
             PeerMessage::Vow { ns: 1 },
@@ -124,9 +109,9 @@ fn added_learner_is_admitted_in_every_role() {
             PeerMessage::NeedPrepares { view, have: op(0), upto: op(1) },
         ] {
             replica.on_member_heard(0, id(LEARNER), incarnation_of(LEARNER));
-            replica.on_peer_message(0, id(LEARNER), incarnation_of(LEARNER), message);
+            receive(&mut replica, 0, LEARNER, message);
         }
         replica.on_tick(100 * MS);
-        assert_eq!(replica.status().role, role);
+        assert_eq!(replica.role(), role);
     }
 }

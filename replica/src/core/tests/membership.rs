@@ -1,18 +1,6 @@
 //! Tests of membership changes: promotion, demotion and addresses.
 
 use super::*;
-use crate::core::{ChangeProgress, ChangeRejection, Voters, WaitReason};
-use crate::wire::peer::Vote;
-
-const LEARNER: u8 = 3;
-
-fn with_learner(me: u8) -> ReplicaConfig {
-    ReplicaConfig { observers: 1, ..config(me, 3) }
-}
-
-fn voters(members: &[u8]) -> ReplicaSet {
-    members.iter().copied().map(id).collect()
-}
 
 fn initial_voters() -> Voters {
     Voters::initial(3)
@@ -36,10 +24,8 @@ fn leader() -> Replica {
     replica
 }
 
-/// The vote of a member that has the log of view 0 up to `last`.
-fn vote(last: u64) -> PeerMessage {
-    let vote = Vote { last_normal_view: View(0), last_op: op(last), commit: op(0) };
-    PeerMessage::DoViewChangeAmong { view: CHANGEABLE, vote, who: initial_voters() }
+fn empty_vote() -> PeerMessage {
+    PeerMessage::DoViewChangeAmong { view: RECONFIGURABLE, vote: vote(0, 0, 0), who: initial_voters() }
 }
 
 /// The same leader in the first view in which voters can change, its barrier committed.
@@ -50,9 +36,9 @@ fn reconfigurable_leader() -> Replica {
     assert_eq!(drain(&mut replica), [Action::Freeze]);
     replica.on_frozen(0, 0);
     let actions = drain(&mut replica);
-    assert_eq!(sent(&actions, 1), [&PeerMessage::StartViewChange { view: CHANGEABLE }; 2]);
-    deliver(&mut replica, 0, 1, vote(0));
-    assert!(replica.is_leading() && replica.view() == CHANGEABLE);
+    assert_eq!(sent(&actions, 1), [&PeerMessage::StartViewChange { view: RECONFIGURABLE }; 2]);
+    deliver(&mut replica, 0, 1, empty_vote());
+    assert!(replica.is_leading() && replica.view() == RECONFIGURABLE);
     // The learner may have lost its directory unnoticed, so it has to repeat the handshake.
     assert_eq!(
         replica.change_vote(0, id(LEARNER), true, false),
@@ -102,7 +88,7 @@ fn promotion_takes_effect_at_its_op() {
         change_with_acks(&mut replica, LEARNER, true, false),
         ChangeProgress::UnderWay(WaitReason::Commit)
     );
-    assert_eq!(prepared_voters(&drain(&mut replica)), Some(voters(&[0, 1, 2, 3])));
+    assert_eq!(prepared_voters(&drain(&mut replica)), Some(ids(&[0, 1, 2, 3])));
     assert_eq!(replica.voters_at(op(3)).quorum(), 2);
     assert_eq!((replica.voters_at(op(4)).quorum(), replica.voters().since), (3, op(4)));
     // Only one change may be in flight.
@@ -111,7 +97,7 @@ fn promotion_takes_effect_at_its_op() {
     replica.on_quorum(0, op(4));
     assert_eq!(replica.change_vote(0, id(LEARNER), true, false), ChangeProgress::Done);
     assert_eq!(change_with_acks(&mut replica, 2, false, false), ChangeProgress::UnderWay(WaitReason::Commit));
-    assert_eq!(prepared_voters(&drain(&mut replica)), Some(voters(&[0, 1, 3])));
+    assert_eq!(prepared_voters(&drain(&mut replica)), Some(ids(&[0, 1, 3])));
     assert_eq!(replica.status().voters, Some(vec![id(0), id(1), id(3)]));
 }
 
@@ -250,7 +236,7 @@ fn new_leader_waits_for_acks_before_refusing() {
     drain(&mut replica);
     replica.on_frozen(0, 0);
     drain(&mut replica);
-    deliver(&mut replica, 0, 1, vote(0));
+    deliver(&mut replica, 0, 1, empty_vote());
     replica.on_quorum(0, op(1));
     assert_eq!(replica.change_vote(0, id(2), false, false), ChangeProgress::UnderWay(WaitReason::Others));
     replica.on_acked(id(1), op(1));
@@ -264,7 +250,7 @@ fn demoted_leader_transfers_leadership_first() {
     assert_eq!(change_with_acks(&mut replica, 0, false, false), waits);
     assert_eq!(drain(&mut replica), [Action::Freeze]);
     replica.on_frozen(0, 0);
-    let view = View(CHANGEABLE.0 + 1);
+    let view = View(RECONFIGURABLE.0 + 1);
     assert_eq!(sent(&drain(&mut replica), 2), [&PeerMessage::StartViewChange { view }; 2]);
 }
 
@@ -273,14 +259,14 @@ fn demoted_leader_transfers_leadership_first() {
 fn election_uses_voters_of_best_log() {
     let mut replica = Replica::new(0, with_learner(1)).unwrap();
     [0, 2, LEARNER].into_iter().for_each(|peer| introduce(&mut replica, 0, peer));
-    let view = View(CHANGEABLE.0 + 1);
+    let view = View(RECONFIGURABLE.0 + 1);
     deliver(&mut replica, 0, 0, PeerMessage::StartViewChange { view });
     replica.on_frozen(0, 0);
     introduce(&mut replica, 0, LEARNER);
     drain(&mut replica);
     let vote_with = |last: u64, since: u64, members: &[u8]| {
-        let vote = Vote { last_normal_view: View(0), last_op: op(last), commit: op(0) };
-        PeerMessage::DoViewChangeAmong { view, vote, who: Voters::new(op(since), voters(members)) }
+        let vote = vote(0, last, 0);
+        PeerMessage::DoViewChangeAmong { view, vote, who: Voters::new(op(since), ids(members)) }
     };
     let fetches_from = |actions: &[Action], donor| {
         sent(actions, donor).iter().any(|message| matches!(message, PeerMessage::GetState { .. }))
@@ -303,22 +289,17 @@ fn voters_follow_truncation_and_snapshots() {
     replica.on_quorum(0, op(4));
     drain(&mut replica);
     let bytes = replica.service().snapshot(op(4)).encode();
-    let (restored, _) = crate::core::service::Service::<Store>::restore(&bytes, 8).unwrap();
-    assert_eq!(restored.voters(), Some(Voters::new(op(4), voters(&[0, 1]))));
+    let (restored, _) = service::Service::<Store>::restore(&bytes, 8).unwrap();
+    assert_eq!(restored.voters(), Some(Voters::new(op(4), ids(&[0, 1]))));
     replica.state.compact(op(4), 0);
-    assert_eq!(replica.voters().voters(), voters(&[0, 1]));
+    assert_eq!(replica.voters().voters(), ids(&[0, 1]));
 }
 
 #[test]
 fn recovery_response_includes_voters() {
     let mut replica = reconfigurable_leader();
-    replica.on_peer_message(
-        0,
-        id(2),
-        incarnation_of(2),
-        PeerMessage::Recovery { nonce: 5, view: CHANGEABLE },
-    );
-    let actions: Vec<_> = std::iter::from_fn(|| replica.next_action()).collect();
+    receive(&mut replica, 0, 2, PeerMessage::Recovery { nonce: 5, view: RECONFIGURABLE });
+    let actions = drain_all(&mut replica);
     let messages = sent(&actions, 2);
     assert!(
         matches!(
@@ -352,7 +333,7 @@ fn new_address_takes_effect_on_commit() {
     assert_eq!(add(&mut replica, 4), ChangeProgress::Done);
 
     let bytes = replica.service().snapshot(op(2)).encode();
-    let (restored, _) = crate::core::service::Service::<Store>::restore(&bytes, 8).unwrap();
+    let (restored, _) = service::Service::<Store>::restore(&bytes, 8).unwrap();
     assert_eq!(restored.addresses().get(id(4)).map(|add| add.address), Some(address(9)));
 }
 
@@ -388,7 +369,7 @@ fn client_retries_immediately_after_first_change() {
     submit(&mut replica, 0, 7, 1, &set("v"));
     replica.on_frozen(0, 0);
     drain(&mut replica);
-    let step = deliver(&mut replica, 0, 1, vote(0)).iter().find_map(|action| match action {
+    let step = deliver(&mut replica, 0, 1, empty_vote()).iter().find_map(|action| match action {
         Action::Reply { bytes, .. } => Some(session.on_packet(&group, &Packet::parse(bytes).unwrap(), now)),
         _ => None,
     });

@@ -1,5 +1,15 @@
 //! Tests that drive replicas directly, with scripted inputs and expected outputs. This module holds the shared helpers.
 
+/// Iterates over `$value` for each item that matches `$pattern`.
+macro_rules! select {
+    ($items:expr, $pattern:pat $(if $guard:expr)? => $value:expr) => {
+        IntoIterator::into_iter($items).filter_map(|item| match item {
+            $pattern $(if $guard)? => Some($value),
+            _ => None,
+        })
+    };
+}
+
 mod amplification;
 mod cancellation;
 mod capacity;
@@ -8,7 +18,6 @@ mod cluster_id;
 mod discovery;
 mod divergence;
 mod donor;
-mod eviction;
 mod flow;
 mod follower;
 mod gated_writes;
@@ -41,11 +50,13 @@ mod writers;
 
 use super::*;
 use crate::core::log::LogEntry;
+use crate::core::plant::{Plant, Plants};
 use crate::core::status::{RoleName, Status};
 use crate::test_store::{Command, EXPIRING_KEY, Store};
 use crate::wire::batch::{self, BatchEntry};
-use crate::wire::message::{ClientRequest, Packet, ReplyStatus};
-use crate::wire::peer::{PeerMessage, Refusal};
+use crate::wire::compat::RECONFIGURABLE;
+use crate::wire::message::{ClientRequest, Packet, READ, ReplyStatus};
+use crate::wire::peer::{PeerMessage, Refusal, ViewStart, Vote};
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use std::net::SocketAddr;
@@ -55,11 +66,16 @@ type Replica = super::Replica<Store>;
 const MS: u64 = 1_000_000;
 const HASH: u64 = 0xc0ffee;
 
-/// The bit that marks a request number as a read's.
-const READ: u64 = 1 << 63;
+/// The incarnation of a restarted replica.
+const INCARNATION: u32 = 900;
+const LEARNER: u8 = 3;
 
 fn id(id: u8) -> ReplicaId {
     ReplicaId(id)
+}
+
+fn ids(ids: &[u8]) -> ReplicaSet {
+    ids.iter().copied().map(id).collect()
 }
 
 fn op(op: u64) -> OpNumber {
@@ -78,6 +94,42 @@ fn incarnation_of(member: u8) -> u32 {
 fn config(me: u8, members: usize) -> ReplicaConfig {
     let config = ReplicaConfig::new(id(me), members, incarnation_of(me), HASH);
     ReplicaConfig { payload_bytes_max: 400, begins_with_all: false, vow_ns: 0, vow_ns_max: 0, ..config }
+}
+
+/// Three voters and one learner.
+fn with_learner(me: u8) -> ReplicaConfig {
+    ReplicaConfig { observers: 1, ..config(me, 3) }
+}
+
+fn stored_view(view: u64) -> StoredState {
+    StoredState::View { view: View(view), last_normal_view: View(view) }
+}
+
+fn stored_log(view: u64, log: Vec<LogEntry>) -> StoredState {
+    StoredState::Log { view: View(view), last_normal_view: View(view), snapshot: None, log }
+}
+
+/// Returns ops `1..=last` of `view`, one per batch.
+fn entries(view: u64, last: u64) -> Vec<LogEntry> {
+    let payload = |at| payload(&[(at, 1, &set("v"))]);
+    (1..=last)
+        .map(|at| LogEntry { view: View(view), first: op(at), last: op(at), payload: payload(at) })
+        .collect()
+}
+
+/// Starts a replica and discards its first actions.
+fn started_with(config: ReplicaConfig, stored: StoredState) -> Replica {
+    let mut replica = Replica::start(0, config, stored).unwrap();
+    drain(&mut replica);
+    replica
+}
+
+fn bootstrapping(config: ReplicaConfig) -> Replica {
+    started_with(config, StoredState::Nothing)
+}
+
+fn drain_all(replica: &mut Replica) -> Vec<Action> {
+    std::iter::from_fn(|| replica.next_action()).collect()
 }
 
 /// Takes the pending actions, except for metadata writes, events, cluster IDs and peer info.
@@ -107,25 +159,25 @@ fn report_no_cluster_id(replica: &mut Replica, now: u64, from: u8, incarnation: 
     );
 }
 
+fn hello_message(storage_id: u32) -> PeerMessage {
+    PeerMessage::Hello { config_hash: HASH, born: storage_id }
+}
+
+/// Returns the Welcome that member `from` sends to `incarnation`.
+fn welcome_message(incarnation: u32, from: u8) -> PeerMessage {
+    PeerMessage::Welcome { config_hash: HASH, incarnation, born: incarnation_of(from) }
+}
+
 fn hello(replica: &mut Replica, now: u64, from: u8) {
     replica.on_member_heard(now, id(from), incarnation_of(from));
     report_no_cluster_id(replica, now, from, incarnation_of(from));
-    replica.on_peer_message(
-        now,
-        id(from),
-        incarnation_of(from),
-        PeerMessage::Hello { config_hash: HASH, born: incarnation_of(from) },
-    );
+    receive(replica, now, from, hello_message(incarnation_of(from)));
 }
 
 /// Delivers a Welcome from the given incarnation of a peer.
 fn welcomed_by(replica: &mut Replica, now: u64, by: u8, incarnation: u32) {
     report_no_cluster_id(replica, now, by, incarnation);
-    let welcome = PeerMessage::Welcome {
-        config_hash: HASH,
-        incarnation: replica.config().incarnation,
-        born: incarnation_of(by),
-    };
+    let welcome = welcome_message(replica.config().incarnation, by);
     replica.on_peer_message(now, id(by), incarnation, welcome);
 }
 
@@ -144,6 +196,10 @@ fn rejoin(replica: &mut Replica, now: u64, by: u8, incarnation: u32) {
 fn introduce(replica: &mut Replica, now: u64, peer: u8) {
     hello(replica, now, peer);
     welcomed_by(replica, now, peer, incarnation_of(peer));
+}
+
+fn introduce_all(replica: &mut Replica) {
+    replica.config().others().iter().for_each(|peer| introduce(replica, 0, peer.0));
 }
 
 /// Returns a leader that has admitted all voters.
@@ -166,7 +222,7 @@ fn leading(members: usize) -> Replica {
 fn following_with(config: ReplicaConfig) -> Replica {
     let mut replica = Replica::new(0, config).unwrap();
     introduce(&mut replica, 0, 0);
-    assert_eq!(replica.status().role, RoleName::Follower);
+    assert_eq!(replica.role(), RoleName::Follower);
     drain(&mut replica);
     replica
 }
@@ -177,30 +233,72 @@ pub(crate) fn following(members: usize) -> Replica {
 
 /// Returns a follower that has admitted all members.
 fn follower(me: u8, members: usize) -> Replica {
-    let mut replica = Replica::new(0, config(me, members)).unwrap();
-    for peer in (0..members as u8).filter(|peer| *peer != me) {
-        introduce(&mut replica, 0, peer);
-    }
+    connected(config(me, members))
+}
+
+/// Starts a replica and completes its handshakes with all members.
+fn connected(config: ReplicaConfig) -> Replica {
+    let mut replica = Replica::new(0, config).unwrap();
+    introduce_all(&mut replica);
     drain(&mut replica);
     replica
 }
 
-pub(crate) fn set(value: &str) -> Vec<u8> {
+fn encoded(command: Command<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    Command::Set { key: b"k", value: value.as_bytes() }.encode(&mut bytes).unwrap();
+    command.encode(&mut bytes).unwrap();
     bytes
 }
 
+fn gated_write() -> Vec<u8> {
+    encoded(Command::GatedSet { key: b"k", value: b"v" })
+}
+
+pub(crate) fn set(value: &str) -> Vec<u8> {
+    encoded(Command::Set { key: b"k", value: value.as_bytes() })
+}
+
 fn get() -> Vec<u8> {
-    let mut bytes = Vec::new();
-    Command::Get { key: b"k" }.encode(&mut bytes).unwrap();
-    bytes
+    encoded(Command::Get { key: b"k" })
 }
 
 /// Delivers a client's request. The client ID doubles as its port.
 fn submit(replica: &mut Replica, now: u64, client: u64, request: u64, command: &[u8]) {
     let request = ClientRequest { client, request, attempt: 1, command };
     replica.on_request(now, address(client as u16), request);
+}
+
+/// Submits a client's first write, and discards the Prepare.
+fn prepare_write(leader: &mut Replica, client: u64) {
+    submit(leader, 0, client, 1, &set("v"));
+    drain(leader);
+}
+
+/// Commits a client's first write as op `at`. The reply stays queued.
+fn commit_write(leader: &mut Replica, client: u64, at: u64) {
+    prepare_write(leader, client);
+    leader.on_quorum(0, op(at));
+}
+
+fn commit_all(leader: &mut Replica) {
+    leader.on_quorum(0, leader.log().last_op());
+    drain(leader);
+}
+
+fn leader_with_one_op() -> Replica {
+    let mut leader = leading(3);
+    commit_write(&mut leader, 1, 1);
+    leader
+}
+
+/// Submits and commits a client's first write, and returns the reply.
+fn first_write(replica: &mut Replica, client: u64, command: &[u8]) -> (ReplyStatus, Vec<u8>) {
+    submit(replica, 0, client, 1, command);
+    let mut actions = drain(replica);
+    replica.on_quorum(0, replica.log().last_op());
+    actions.extend(drain(replica));
+    let [(_, status, result)] = &replies(&actions)[..] else { panic!("{actions:?}") };
+    (*status, result.clone())
 }
 
 /// The payload of one Prepare.
@@ -225,44 +323,80 @@ fn replies(actions: &[Action]) -> Vec<(u16, ReplyStatus, Vec<u8>)> {
 
 /// First and last op of the Prepares among some actions.
 fn prepares(actions: &[Action]) -> Vec<(u64, u64)> {
-    let prepare = |action: &Action| match action {
-        Action::Prepare { first, last, .. } => Some((first.0, last.0)),
-        _ => None,
-    };
-    actions.iter().filter_map(prepare).collect()
+    select!(actions, Action::Prepare { first, last, .. } => (first.0, last.0)).collect()
 }
 
 /// First op and targets of the resends among some actions.
 fn resends(actions: &[Action]) -> Vec<(u64, u32)> {
-    let resend = |action: &Action| match action {
-        Action::Resend { first, targets, .. } => Some((first.0, targets.mask())),
-        _ => None,
-    };
-    actions.iter().filter_map(resend).collect()
+    select!(actions, Action::Resend { first, targets, .. } => (first.0, targets.mask())).collect()
 }
 
 fn start_view_change(view: u64) -> PeerMessage {
     PeerMessage::StartViewChange { view: View(view) }
 }
 
+fn batch_of(view: u64, ordered_in: u64, at: u64, value: &str) -> PeerMessage {
+    PeerMessage::NewState {
+        view: View(view),
+        ordered_in: View(ordered_in),
+        first: op(at),
+        last: op(at),
+        payload: payload(&[(at, 1, &set(value))]),
+    }
+}
+
+fn start_view(view: u64, origin: u64, length: u64, commit: u64) -> PeerMessage {
+    let (last_op, commit) = (op(length), op(commit));
+    let start = ViewStart { origin: View(origin), length: op(length), last_op, commit };
+    PeerMessage::StartView { view: View(view), start }
+}
+
+fn vote(last_normal_view: u64, last_op: u64, commit: u64) -> Vote {
+    Vote { last_normal_view: View(last_normal_view), last_op: op(last_op), commit: op(commit) }
+}
+
+fn do_view_change(view: u64, vote: Vote) -> PeerMessage {
+    PeerMessage::DoViewChange { view: View(view), vote }
+}
+
+fn send_to(to: u8, message: PeerMessage) -> Action {
+    Action::Send { to: id(to), message }
+}
+
+/// Returns the empty chunk that a donor sends while it encodes the snapshot of op `at`.
+fn keepalive(at: u64) -> PeerMessage {
+    PeerMessage::SnapshotChunk { view: View(0), op: op(at), total_bytes: 0, offset: 0, bytes: Bytes::new() }
+}
+
+fn need_prepares(have: u64, upto: u64) -> PeerMessage {
+    PeerMessage::NeedPrepares { view: View(0), have: op(have), upto: op(upto) }
+}
+
+fn get_snapshot(at: u64, offset: u64) -> PeerMessage {
+    PeerMessage::GetSnapshot { op: op(at), offset }
+}
+
+/// Delivers a peer's StartViewChange, and completes the freeze.
+fn leave_view(replica: &mut Replica, peer: u8, next_view: u64) {
+    deliver(replica, 0, peer, start_view_change(next_view));
+    replica.on_frozen(0, 0);
+}
+
+/// Delivers a peer's message without counting it as a heartbeat.
+fn receive(replica: &mut Replica, now: u64, peer: u8, message: PeerMessage) {
+    replica.on_peer_message(now, id(peer), incarnation_of(peer), message);
+}
+
 /// Delivers a peer's message that is not a replay, and returns the resulting actions.
 fn deliver(replica: &mut Replica, now: u64, peer: u8, message: PeerMessage) -> Vec<Action> {
     replica.on_member_heard(now, id(peer), incarnation_of(peer));
-    replica.on_peer_message(now, id(peer), incarnation_of(peer), message);
+    receive(replica, now, peer, message);
     drain(replica)
 }
 
 /// Returns the messages for one member.
 fn sent(actions: &[Action], to: u8) -> Vec<&PeerMessage> {
-    let mut messages = Vec::new();
-    for action in actions {
-        if let Action::Send { to: target, message } = action
-            && *target == id(to)
-        {
-            messages.push(message);
-        }
-    }
-    messages
+    select!(actions, Action::Send { to: target, message } if *target == id(to) => message).collect()
 }
 
 fn position(actions: &[Action], predicate: impl Fn(&Action) -> bool) -> usize {
@@ -274,7 +408,7 @@ fn stopped_replica_ignores_input() {
     let mut replica = following(3);
     replica.on_logged(0, View(0), op(5), op(5), op(0), b"");
     assert!(matches!(drain(&mut replica)[..], [Action::Fatal(Fatal::OutOfOrder(_))]));
-    assert_eq!(replica.status().role, RoleName::Stopped);
+    assert_eq!(replica.role(), RoleName::Stopped);
 
     hello(&mut replica, 0, 2);
     submit(&mut replica, 0, 1, 1, &set("v"));
@@ -290,12 +424,10 @@ fn ignores_unknown_members_and_incarnations() {
     let mut replica = leading(3);
     let ignored = replica.status().counters.ignored;
     for (from, incarnation) in [(3, 1), (200, 1), (0, incarnation_of(0)), (1, 0)] {
-        let hello = PeerMessage::Hello { config_hash: HASH, born: 1 };
-        replica.on_peer_message(0, id(from), incarnation, hello);
+        replica.on_peer_message(0, id(from), incarnation, hello_message(1));
     }
     // Known, but not in this incarnation.
-    let request = PeerMessage::NeedPrepares { view: View(0), have: op(0), upto: op(1) };
-    replica.on_peer_message(0, id(1), incarnation_of(1) + 1, request);
+    replica.on_peer_message(0, id(1), incarnation_of(1) + 1, need_prepares(0, 1));
     assert_eq!(drain(&mut replica), []);
     assert_eq!(replica.status().counters.ignored, ignored + 5);
 }

@@ -11,11 +11,7 @@ fn mtu_report(payload_bytes: usize) -> PeerMessage {
 }
 
 fn longest(actions: &[Action]) -> usize {
-    let length = |action: &Action| match action {
-        Action::Prepare { payload, .. } => Some(payload.len()),
-        _ => None,
-    };
-    actions.iter().filter_map(length).max().expect("something was prepared")
+    select!(actions, Action::Prepare { payload, .. } => payload.len()).max().expect("something was prepared")
 }
 
 fn write(replica: &mut Replica, client: u64) -> Vec<Action> {
@@ -25,30 +21,25 @@ fn write(replica: &mut Replica, client: u64) -> Vec<Action> {
     drain(replica)
 }
 
-fn commit(replica: &mut Replica) {
-    replica.on_quorum(0, replica.log().last_op());
-    drain(replica);
-}
-
 #[test]
 fn batches_fit_smallest_path_mtu() {
     let mut leader = leading(3);
     let wide = write(&mut leader, 1);
     assert_eq!((prepares(&wide), longest(&wide)), (vec![(1, 1)], 400 - PEER_MESSAGE_OVERHEAD));
 
-    leader.on_peer_message(0, id(2), incarnation_of(2), mtu_report(SHORT));
-    commit(&mut leader);
+    receive(&mut leader, 0, 2, mtu_report(SHORT));
+    commit_all(&mut leader);
     let short = write(&mut leader, 2);
     assert_eq!(prepares(&short), [(2, 2), (3, 3)]);
     assert!(longest(&short) <= SHORT - PEER_MESSAGE_OVERHEAD);
 
     // The limit has a floor, or a command could need more ops than the window allows.
-    commit(&mut leader);
-    leader.on_peer_message(0, id(2), incarnation_of(2), mtu_report(0));
+    commit_all(&mut leader);
+    receive(&mut leader, 0, 2, mtu_report(0));
     assert_eq!(prepares(&write(&mut leader, 3)).len(), 2);
 
-    commit(&mut leader);
-    leader.on_peer_message(0, id(2), incarnation_of(2), mtu_report(9000));
+    commit_all(&mut leader);
+    receive(&mut leader, 0, 2, mtu_report(9000));
     assert_eq!(longest(&write(&mut leader, 4)), longest(&wide));
 }
 
@@ -77,14 +68,14 @@ fn path_mtu_change_is_broadcast() {
 fn oversized_batch_is_replaced_by_snapshot() {
     let mut leader = leading(3);
     write(&mut leader, 1);
-    leader.on_peer_message(0, id(2), incarnation_of(2), mtu_report(SHORT));
-    let request = PeerMessage::NeedPrepares { view: View(0), have: op(0), upto: op(1) };
-    leader.on_peer_message(0, id(2), incarnation_of(2), request.clone());
+    receive(&mut leader, 0, 2, mtu_report(SHORT));
+    let request = need_prepares(0, 1);
+    receive(&mut leader, 0, 2, request.clone());
     assert!(matches!(drain(&mut leader)[..], [Action::Resend { .. }]), "no snapshot has the op yet");
-    commit(&mut leader);
-    leader.on_peer_message(2 * MS, id(2), incarnation_of(2), request.clone());
+    commit_all(&mut leader);
+    receive(&mut leader, 2 * MS, 2, request.clone());
     assert_eq!(sent(&drain(&mut leader), 2), [&PeerMessage::StateGone { view: View(0), oldest: op(2) }]);
-    leader.on_peer_message(2 * MS, id(1), incarnation_of(1), request);
+    receive(&mut leader, 2 * MS, 1, request);
     assert!(matches!(drain(&mut leader)[..], [Action::Resend { .. }]), "replica 1 has the full MTU");
 }
 
@@ -92,27 +83,24 @@ fn oversized_batch_is_replaced_by_snapshot() {
 #[test]
 fn snapshot_covers_oversized_batches() {
     let mut leader = leading(3);
-    leader.on_peer_message(0, id(2), incarnation_of(2), mtu_report(SHORT));
+    receive(&mut leader, 0, 2, mtu_report(SHORT));
     write(&mut leader, 1);
-    commit(&mut leader);
-    let request = PeerMessage::GetSnapshot { op: op(0), offset: 0 };
+    commit_all(&mut leader);
+    let request = get_snapshot(0, 0);
     let snapshot = |leader: &mut Replica| {
-        leader.on_peer_message(0, id(2), incarnation_of(2), request.clone());
+        receive(leader, 0, 2, request.clone());
         let actions = drain(leader);
-        actions.into_iter().find_map(|action| match action {
-            Action::EncodeSnapshot(snapshot) => Some(snapshot.op),
-            _ => None,
-        })
+        select!(actions, Action::EncodeSnapshot(snapshot) => snapshot.op).next()
     };
     let first = leader.log().last_op();
     assert_eq!(snapshot(&mut leader), Some(first));
     leader.on_snapshot(0, first, Bytes::from_static(b"state"));
     assert_eq!(snapshot(&mut leader), None, "the snapshot is reused");
     // The member briefly reports a larger MTU.
-    leader.on_peer_message(0, id(2), incarnation_of(2), mtu_report(400));
+    receive(&mut leader, 0, 2, mtu_report(400));
     write(&mut leader, 2);
-    commit(&mut leader);
-    leader.on_peer_message(0, id(2), incarnation_of(2), mtu_report(SHORT));
+    commit_all(&mut leader);
+    receive(&mut leader, 0, 2, mtu_report(SHORT));
     assert_eq!(snapshot(&mut leader), Some(leader.log().last_op()));
 }
 
@@ -148,9 +136,9 @@ fn jumbo_batch_is_resent_to_standard_mtu_member() {
     [1, 2].into_iter().for_each(|peer| drop(deliver(&mut leader, 0, peer, mtu_report(1000))));
     submit(&mut leader, 0, 1, 1, &set(&"v".repeat(700)));
     drain(&mut leader);
-    commit(&mut leader);
+    commit_all(&mut leader);
     deliver(&mut leader, 0, 2, mtu_report(400));
-    let request = PeerMessage::NeedPrepares { view: View(0), have: op(0), upto: op(1) };
+    let request = need_prepares(0, 1);
     assert!(matches!(deliver(&mut leader, 0, 2, request)[..], [Action::Resend { .. }]), "no snapshot");
 }
 

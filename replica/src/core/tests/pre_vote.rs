@@ -34,7 +34,7 @@ fn heartbeat_during_freeze_cancels_view_change() {
     position(&actions, |action| {
         matches!(action, Action::OpenGate { role: GateRole::Follow, view: View(0), .. })
     });
-    assert_eq!(replica.status().role, RoleName::Follower);
+    assert_eq!(replica.role(), RoleName::Follower);
 }
 
 /// The leader keeps hearing a follower, so only the missing acks show the problem.
@@ -58,11 +58,7 @@ fn slow_disks_extend_step_down_timeout() {
         let mut replica = leading_with(ReplicaConfig { durable: true, ..config(0, 3) });
         submit(&mut replica, 0, 1, 1, &set("v"));
         replica.on_durable(0, op(1));
-        let welcome = PeerMessage::Welcome {
-            config_hash: HASH,
-            incarnation: incarnation_of(0),
-            born: incarnation_of(1),
-        };
+        let welcome = welcome_message(incarnation_of(0), 1);
         let leads = |now: &u64| {
             deliver(&mut replica, now * MS, 1, welcome.clone());
             if suspected {
@@ -91,9 +87,7 @@ fn isolated_idle_leader_steps_down() {
     assert_eq!(tick(&mut replica, 299), (false, false));
     assert_eq!(tick(&mut replica, 300), (true, false));
     // One follower's response completes a quorum.
-    let welcome =
-        PeerMessage::Welcome { config_hash: HASH, incarnation: incarnation_of(0), born: incarnation_of(2) };
-    deliver(&mut replica, 301 * MS, 2, welcome);
+    deliver(&mut replica, 301 * MS, 2, welcome_message(incarnation_of(0), 2));
     assert_eq!(tick(&mut replica, 600), (false, false));
     assert_eq!(tick(&mut replica, 700), (true, false));
     assert_eq!(tick(&mut replica, 800), (true, false), "a datagram may be lost");
@@ -106,12 +100,11 @@ fn isolated_idle_leader_steps_down() {
 fn replays_do_not_satisfy_check_quorum() {
     let mut replica = leading(3);
     submit(&mut replica, 0, 1, 1, &set("v"));
-    let welcome =
-        PeerMessage::Welcome { config_hash: HASH, incarnation: incarnation_of(0), born: incarnation_of(1) };
-    let request = PeerMessage::NeedPrepares { view: View(0), have: op(0), upto: op(1) };
+    let welcome = welcome_message(incarnation_of(0), 1);
+    let request = need_prepares(0, 1);
     for now in (0..1500).step_by(50) {
-        replica.on_peer_message(now * MS, id(1), incarnation_of(1), welcome.clone());
-        replica.on_peer_message(now * MS, id(1), incarnation_of(1), request.clone());
+        receive(&mut replica, now * MS, 1, welcome.clone());
+        receive(&mut replica, now * MS, 1, request.clone());
         replica.on_tick(now * MS);
     }
     assert!(drain(&mut replica).contains(&Action::Freeze));
@@ -132,9 +125,9 @@ fn leader_of_two_does_not_step_down() {
 #[test]
 fn leader_stays_while_follower_catches_up() {
     for request in [
-        PeerMessage::NeedPrepares { view: View(0), have: op(0), upto: op(1) },
+        need_prepares(0, 1),
         PeerMessage::GetState { view: View(0), after: op(0), upto: op(1) },
-        PeerMessage::GetSnapshot { op: op(0), offset: 0 },
+        get_snapshot(0, 0),
     ] {
         let mut replica = leading(3);
         submit(&mut replica, 0, 1, 1, &set("v"));

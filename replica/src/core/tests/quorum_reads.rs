@@ -8,19 +8,12 @@ const REDIRECT: ReplyStatus = ReplyStatus::NotLeader;
 /// Returns a follower with quorum reads enabled, in a group with one learner.
 fn reader(me: u8, voters: usize) -> Replica {
     let config = ReplicaConfig { follower_reads: true, observers: 1, ..config(me, voters) };
-    let mut replica = Replica::new(0, config).unwrap();
-    (0..=voters as u8).filter(|peer| *peer != me).for_each(|peer| introduce(&mut replica, 0, peer));
-    drain(&mut replica);
-    replica
+    connected(config)
 }
 
 /// Returns the number and targets of each `AskTails`.
 fn queries(actions: &[Action]) -> Vec<(u64, u32)> {
-    let query = |action: &Action| match action {
-        Action::AskTails { number, targets } => Some((*number, targets.mask())),
-        _ => None,
-    };
-    actions.iter().filter_map(query).collect()
+    select!(actions, Action::AskTails { number, targets } => (*number, targets.mask())).collect()
 }
 
 fn read(replica: &mut Replica, now: u64, client: u64) -> Vec<Action> {
@@ -123,8 +116,7 @@ fn timeout_grows_with_commit_notice_delay() {
 #[test]
 fn redirects_writes_and_expiring_or_large_reads() {
     let mut replica = reader(1, 3);
-    let mut expiring = Vec::new();
-    Command::Get { key: EXPIRING_KEY }.encode(&mut expiring).unwrap();
+    let expiring = encoded(Command::Get { key: EXPIRING_KEY });
     submit(&mut replica, 0, 8, READ | 1, &expiring);
     submit(&mut replica, 0, 9, 1, &set("v"));
     assert_eq!(statuses(&drain(&mut replica)), [(8, REDIRECT), (9, REDIRECT)]);

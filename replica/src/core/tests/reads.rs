@@ -5,8 +5,7 @@ use super::*;
 #[test]
 fn read_waits_for_op_sent_after_it() {
     let mut replica = leading(3);
-    submit(&mut replica, 0, 7, 1, &set("v"));
-    drain(&mut replica);
+    prepare_write(&mut replica, 7);
     // Two reads, one barrier.
     submit(&mut replica, 0, 8, READ | 1, &get());
     submit(&mut replica, 0, 9, READ | 1, &get());
@@ -52,8 +51,7 @@ fn waiting_reads_are_dropped_on_step_down() {
     let mut replica = leading(3);
     submit(&mut replica, 0, 8, READ | 1, &get());
     drain(&mut replica);
-    let message = PeerMessage::StartViewChange { view: View(1) };
-    replica.on_peer_message(0, id(1), incarnation_of(1), message);
+    receive(&mut replica, 0, 1, start_view_change(1));
     assert_eq!(drain(&mut replica), [Action::Freeze]);
     replica.on_quorum(0, op(1));
     replica.on_frozen(0, 0);
@@ -66,8 +64,7 @@ fn waiting_reads_are_dropped_on_step_down() {
 fn large_reads_are_answered_in_bursts() {
     let mut replica = leading_with(ReplicaConfig { payload_bytes_max: 1300, ..config(0, 3) });
     let value = "v".repeat(1 << 20);
-    let mut set = Vec::new();
-    Command::Set { key: b"k", value: value.as_bytes() }.encode(&mut set).unwrap();
+    let set = encoded(Command::Set { key: b"k", value: value.as_bytes() });
     replica.executor.service_mut().unwrap().apply(op(0), 0, BatchEntry::whole(0, 0, &set));
     for client in 1..=20 {
         submit(&mut replica, 0, client, READ | 1, &get());
@@ -86,14 +83,9 @@ fn large_reads_are_answered_in_bursts() {
 fn waiting_reads_are_bounded_in_bytes() {
     let mut replica = leading_with(ReplicaConfig { payload_bytes_max: 1300, ..config(0, 3) });
     let key = vec![b'k'; 1 << 20];
-    let mut get = Vec::new();
-    Command::Get { key: &key }.encode(&mut get).unwrap();
+    let get = encoded(Command::Get { key: &key });
     for client in 1..=70 {
-        replica.on_request(
-            0,
-            address(client as u16),
-            ClientRequest { client, request: READ | 1, attempt: 1, command: &get },
-        );
+        submit(&mut replica, 0, client, READ | 1, &get);
     }
     let refused = replies(&drain(&mut replica));
     assert_eq!(refused.len(), 7, "63 of them are just below 64 MiB");
@@ -101,11 +93,7 @@ fn waiting_reads_are_bounded_in_bytes() {
     replica.on_quorum(0, op(1));
     assert_eq!(replies(&drain(&mut replica)).len(), 63);
     for client in 1..=63 {
-        replica.on_request(
-            0,
-            address(client as u16),
-            ClientRequest { client, request: READ | 2, attempt: 1, command: &get },
-        );
+        submit(&mut replica, 0, client, READ | 2, &get);
     }
     assert_eq!(replies(&drain(&mut replica)), [], "room again");
 }
@@ -120,7 +108,7 @@ fn leader_with_grants(grants_ms: [u64; 4]) -> Replica {
     let mut replica = leading_with(lease_config(0, 5));
     for (peer, ms) in (1..).zip(grants_ms) {
         if ms > 0 {
-            replica.on_peer_message(0, id(peer), incarnation_of(peer), PeerMessage::Vow { ns: ms * MS });
+            receive(&mut replica, 0, peer, PeerMessage::Vow { ns: ms * MS });
         }
     }
     // The first read finds no lease, and triggers a barrier.
@@ -182,8 +170,7 @@ fn lease_ends_before_grants_despite_clock_slew() {
 fn read_of_expired_key_waits_for_op() {
     let mut replica = leader_with_grants([300; 4]);
     acknowledge(&mut replica, &[1, 3]);
-    let mut expiring = Vec::new();
-    Command::Get { key: EXPIRING_KEY }.encode(&mut expiring).unwrap();
+    let expiring = encoded(Command::Get { key: EXPIRING_KEY });
     submit(&mut replica, 1101 * MS, 8, READ | 2, &expiring);
     replica.read_by_lease(1101 * MS);
     let actions = drain(&mut replica);
@@ -252,12 +239,7 @@ fn follower_with_grant(sender: u8) -> (Replica, Vec<Action>) {
     introduce(&mut replica, 0, 2);
     replica.on_leader_heard(500 * MS);
     drain(&mut replica);
-    replica.on_peer_message(
-        600 * MS,
-        id(sender),
-        incarnation_of(sender),
-        PeerMessage::StartViewChange { view: View(2) },
-    );
+    receive(&mut replica, 600 * MS, sender, start_view_change(2));
     assert_eq!(drain(&mut replica), [Action::Freeze]);
     replica.on_frozen(600 * MS, 500 * MS);
     let actions = drain(&mut replica);
@@ -271,7 +253,7 @@ fn votes(actions: &[Action]) -> usize {
 #[test]
 fn vote_waits_for_lease_grant() {
     let (mut replica, actions) = follower_with_grant(2);
-    assert!(sent(&actions, 2).contains(&&PeerMessage::StartViewChange { view: View(2) }));
+    assert!(sent(&actions, 2).contains(&&start_view_change(2)));
     assert_eq!(votes(&actions), 0);
     replica.on_tick(799 * MS);
     assert_eq!(votes(&drain(&mut replica)), 0);
@@ -285,29 +267,18 @@ fn leader_leaving_releases_grant() {
     let (_, actions) = follower_with_grant(0);
     assert_eq!(votes(&actions), 1);
     let (mut replica, _) = follower_with_grant(2);
-    replica.on_peer_message(
-        610 * MS,
-        id(0),
-        incarnation_of(0),
-        PeerMessage::StartViewChange { view: View(2) },
-    );
+    receive(&mut replica, 610 * MS, 0, start_view_change(2));
     assert_eq!(votes(&drain(&mut replica)), 1, "it leaves later than others");
 }
 
 /// Its previous incarnation may have granted a lease.
 #[test]
 fn restarted_member_waits_before_voting() {
-    let stored =
-        StoredState::Log { view: View(0), last_normal_view: View(0), snapshot: None, log: Vec::new() };
+    let stored = stored_log(0, Vec::new());
     let mut replica = Replica::start(1000 * MS, lease_config(1, 3), stored).unwrap();
     introduce(&mut replica, 1000 * MS, 2);
     drain(&mut replica);
-    replica.on_peer_message(
-        1001 * MS,
-        id(2),
-        incarnation_of(2),
-        PeerMessage::StartViewChange { view: View(2) },
-    );
+    receive(&mut replica, 1001 * MS, 2, start_view_change(2));
     assert_eq!(votes(&drain(&mut replica)), 0);
     replica.on_tick(1300 * MS);
     assert_ne!(votes(&drain(&mut replica)), 0);
@@ -320,8 +291,7 @@ fn oversized_response_is_not_cached() {
     let (client, request) = (8, READ | 1);
     ClientRequest { client, request, attempt: 1, command: &get() }.encode(&mut query).unwrap();
     let value = "v".repeat(200);
-    let mut more = Vec::new();
-    Command::Append { key: b"k", value: value.as_bytes() }.encode(&mut more).unwrap();
+    let more = encoded(Command::Append { key: b"k", value: value.as_bytes() });
     for (number, command, fits) in [(1, set(&value), true), (2, more, false)] {
         submit(&mut replica, 0, 1, number, &command);
         drain(&mut replica);
@@ -374,7 +344,6 @@ fn invalidations_without_hits_pause_cache_fills() {
 /// L18. Op 1 is committed, but waits for a job.
 #[test]
 fn lease_and_announced_commit_wait_for_apply() {
-    use crate::core::plant::{Plant, Plants};
     let cases = [(Plants::NONE, (0, false)), (Plant::J1.into(), (1, false)), (Plant::J2.into(), (0, true))];
     for (plants, (announced, has_lease)) in cases {
         let mut leader = leader_with_grants([300; 4]);

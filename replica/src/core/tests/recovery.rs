@@ -1,21 +1,12 @@
 //! Tests of restarts with and without a stored log.
 
 use super::*;
-use crate::wire::peer::ViewStart;
-
-const INCARNATION: u32 = 900;
-
-fn stored_view(view: u64) -> StoredState {
-    StoredState::View { view: View(view), last_normal_view: View(view) }
-}
 
 /// Restarts replica 2 without a log in `view`, and completes its handshakes.
 fn recovering(members: usize, view: u64) -> Replica {
     let config = ReplicaConfig { incarnation: INCARNATION, ..config(2, members) };
     let mut replica = Replica::start(0, config, stored_view(view)).unwrap();
-    for peer in (0..members as u8).filter(|peer| *peer != 2) {
-        introduce(&mut replica, 0, peer);
-    }
+    introduce_all(&mut replica);
     replica.on_tick(0);
     drain(&mut replica);
     replica
@@ -32,7 +23,7 @@ fn start(last_op: u64, commit: u64) -> Option<ViewStart> {
 
 fn respond(replica: &mut Replica, from: u8, nonce: u64, view: u64, start: Option<ViewStart>) -> Vec<Action> {
     let message = PeerMessage::RecoveryResponse { nonce, view: View(view), start };
-    replica.on_peer_message(0, id(from), incarnation_of(from), message);
+    receive(replica, 0, from, message);
     drain(replica)
 }
 
@@ -45,19 +36,19 @@ fn fetches(actions: &[Action]) -> bool {
 fn recovering_replica_does_not_participate() {
     let mut replica = recovering(3, 4);
     for message in [
-        PeerMessage::StartViewChange { view: View(9) },
+        start_view_change(9),
         PeerMessage::Suspect { view: View(4) },
         PeerMessage::GetState { view: View(4), after: op(0), upto: op(9) },
-        PeerMessage::GetSnapshot { op: op(0), offset: 0 },
+        get_snapshot(0, 0),
         PeerMessage::StartView { view: View(7), start: start(3, 3).unwrap() },
     ] {
-        replica.on_peer_message(0, id(1), incarnation_of(1), message);
+        receive(&mut replica, 0, 1, message);
     }
     assert_eq!(drain(&mut replica), []);
-    assert_eq!((replica.status().role, replica.view()), (RoleName::Recovering, View(4)));
-    replica.on_peer_message(0, id(1), incarnation_of(1), PeerMessage::Recovery { nonce: 5, view: View(0) });
+    assert_eq!((replica.role(), replica.view()), (RoleName::Recovering, View(4)));
+    receive(&mut replica, 0, 1, PeerMessage::Recovery { nonce: 5, view: View(0) });
     let not_normal = PeerMessage::NotNormal { nonce: 5, recovering: true };
-    assert_eq!(drain(&mut replica), [Action::Send { to: id(1), message: not_normal }]);
+    assert_eq!(drain(&mut replica), [send_to(1, not_normal)]);
 }
 
 /// D4: on some kernels programs outlive their process for a while.
@@ -98,11 +89,8 @@ fn recovery_completes_with_leaders_log() {
     respond(&mut replica, 1, nonce(1), 0, None);
     respond(&mut replica, 0, nonce(1), 0, start(2, 1));
     for at in [2, 1] {
-        assert_eq!(replica.status().role, RoleName::Recovering);
-        let payload = payload(&[(at, 1, &set("v"))]);
-        let (view, ordered_in) = (View(0), View(0));
-        let batch = PeerMessage::NewState { view, ordered_in, first: op(at), last: op(at), payload };
-        replica.on_peer_message(0, id(0), incarnation_of(0), batch);
+        assert_eq!(replica.role(), RoleName::Recovering);
+        receive(&mut replica, 0, 0, batch_of(0, 0, at, "v"));
     }
     let actions = drain(&mut replica);
     assert!(matches!(actions[0], Action::InstallLog { .. }), "{actions:?}");
@@ -120,23 +108,18 @@ fn stalled_recovery_retries_with_new_nonce() {
     let give_up = replica.config().view_change_timeout_ns;
     replica.on_tick(give_up);
     let request = PeerMessage::Recovery { nonce: nonce(2), view: View(0) };
-    assert!(drain(&mut replica).contains(&Action::Send { to: id(1), message: request }));
+    assert!(drain(&mut replica).contains(&send_to(1, request)));
 }
 
 /// A large transfer takes much longer than the stall that ends an attempt.
 #[test]
 fn retry_resumes_fetch_within_same_view() {
     let from_start = PeerMessage::GetState { view: View(3), after: op(0), upto: op(9) };
-    for (view, message) in [(0, PeerMessage::GetSnapshot { op: op(5), offset: 4 }), (3, from_start)] {
+    for (view, message) in [(0, get_snapshot(5, 4)), (3, from_start)] {
         let mut replica = recovering(3, 0);
         respond(&mut replica, 1, nonce(1), 0, None);
         respond(&mut replica, 0, nonce(1), 0, start(5, 5));
-        replica.on_peer_message(
-            0,
-            id(0),
-            incarnation_of(0),
-            PeerMessage::StateGone { view: View(0), oldest: op(6) },
-        );
+        receive(&mut replica, 0, 0, PeerMessage::StateGone { view: View(0), oldest: op(6) });
         let chunk = PeerMessage::SnapshotChunk {
             view: View(0),
             op: op(5),
@@ -144,60 +127,37 @@ fn retry_resumes_fetch_within_same_view() {
             offset: 0,
             bytes: "some".into(),
         };
-        replica.on_peer_message(0, id(0), incarnation_of(0), chunk);
+        receive(&mut replica, 0, 0, chunk);
         replica.on_tick(replica.config().view_change_timeout_ns);
         respond(&mut replica, 1, nonce(2), view, None);
-        assert_eq!(
-            respond(&mut replica, 0, nonce(2), view, start(9, 9)),
-            [Action::Send { to: id(0), message }]
-        );
+        assert_eq!(respond(&mut replica, 0, nonce(2), view, start(9, 9)), [send_to(0, message)]);
     }
+}
+
+/// Returns the error with which a recovery stops, while each `(peer, recovering)` keeps responding with NotNormal.
+fn recovery_error(members: usize, peers: &[(u8, bool)]) -> Option<Fatal> {
+    let mut replica = recovering(members, 0);
+    (0..5_000).step_by(20).find_map(|now| {
+        for &(peer, recovering) in peers {
+            receive(&mut replica, now * MS, peer, PeerMessage::NotNormal { nonce: nonce(1), recovering });
+        }
+        replica.on_tick(now * MS);
+        select!(drain(&mut replica), Action::Fatal(fatal) => fatal).next()
+    })
 }
 
 #[test]
 fn losing_majority_of_logs_is_fatal() {
-    let mut replica = recovering(3, 0);
-    let not_normal = PeerMessage::NotNormal { nonce: nonce(1), recovering: true };
-    let mut fatal = None;
-    for now in (0..5_000).step_by(20) {
-        replica.on_peer_message(now * MS, id(1), incarnation_of(1), not_normal.clone());
-        replica.on_tick(now * MS);
-        fatal = drain(&mut replica).into_iter().find(|action| matches!(action, Action::Fatal(_)));
-        if fatal.is_some() {
-            break;
-        }
-    }
-    assert_eq!(fatal, Some(Action::Fatal(Fatal::StateLost { lost: 2, members: 3 })));
-    // A group of five survives the loss of two logs.
-    let mut replica = recovering(5, 0);
-    for now in (0..5_000).step_by(20) {
-        replica.on_peer_message(now * MS, id(1), incarnation_of(1), not_normal.clone());
-        replica.on_tick(now * MS);
-        assert!(!drain(&mut replica).iter().any(|action| matches!(action, Action::Fatal(_))));
-    }
+    assert_eq!(recovery_error(3, &[(1, true)]), Some(Fatal::StateLost { lost: 2, members: 3 }));
+    assert_eq!(recovery_error(5, &[(1, true)]), None);
 }
 
 /// The other half is not a quorum, but if its view is still running, its leader can serve the recovery.
 #[test]
 fn losing_half_of_logs_is_fatal_without_running_view() {
-    let recovering_with = |helper: Option<bool>| {
-        let mut replica = recovering(4, 0);
-        for now in (0..5_000).step_by(20) {
-            for (from, recovering) in [(0, Some(true)), (1, Some(false)), (3, helper)] {
-                let Some(recovering) = recovering else { continue };
-                let message = PeerMessage::NotNormal { nonce: nonce(1), recovering };
-                replica.on_peer_message(now * MS, id(from), incarnation_of(from), message);
-            }
-            replica.on_tick(now * MS);
-            if let Some(fatal) = drain(&mut replica).into_iter().find(|a| matches!(a, Action::Fatal(_))) {
-                return Some(fatal);
-            }
-        }
-        None
-    };
-    assert_eq!(recovering_with(None), None, "an unresponsive member may still lead");
-    let fatal = Fatal::StateLost { lost: 2, members: 4 };
-    assert_eq!(recovering_with(Some(false)), Some(Action::Fatal(fatal)));
+    let peers = [(0, true), (1, false), (3, false)];
+    assert_eq!(recovery_error(4, &peers[..2]), None, "an unresponsive member may still lead");
+    assert_eq!(recovery_error(4, &peers), Some(Fatal::StateLost { lost: 2, members: 4 }));
 }
 
 #[test]
@@ -226,21 +186,13 @@ fn peers_serve_recovery_and_fence_old_incarnation() {
 
 #[test]
 fn stored_log_needs_no_recovery() {
-    let entry = |at, value| LogEntry {
-        view: View(1),
-        first: op(at),
-        last: op(at),
-        payload: payload(&[(at, 1, &set(value))]),
-    };
     let restart = |me: u8, view: u64, last_normal_view: u64| {
         let config = ReplicaConfig { incarnation: INCARNATION, durable: true, ..config(me, 3) };
-        let log = vec![entry(1, "a"), entry(2, "b")];
+        let log = entries(1, 2);
         let (view, last_normal_view) = (View(view), View(last_normal_view));
         let stored = StoredState::Log { view, last_normal_view, snapshot: None, log };
         let mut replica = Replica::start(0, config, stored).unwrap();
-        for peer in (0..3).filter(|peer| *peer != me) {
-            introduce(&mut replica, 0, peer);
-        }
+        introduce_all(&mut replica);
         let at_start = drain(&mut replica);
         (replica, at_start)
     };
@@ -253,8 +205,8 @@ fn stored_log_needs_no_recovery() {
     // An outdated StartView does not truncate what a follower has acknowledged.
     let (mut follower, _) = restart(2, 1, 1);
     let start = ViewStart { origin: View(0), length: op(0), last_op: op(1), commit: op(1) };
-    follower.on_peer_message(0, id(1), incarnation_of(1), PeerMessage::StartView { view: View(1), start });
-    assert_eq!(follower.status().role, RoleName::Follower);
+    receive(&mut follower, 0, 1, PeerMessage::StartView { view: View(1), start });
+    assert_eq!(follower.role(), RoleName::Follower);
     assert_eq!(follower.status().last_op, op(2));
     assert!(drain(&mut follower).contains(&Action::Acknowledge { op: op(2) }));
 
@@ -280,7 +232,7 @@ fn stored_log_triggers_one_snapshot_at_a_time() {
     let mut replica = Replica::start(0, config, stored).unwrap();
     introduce(&mut replica, 0, 1);
     let start = ViewStart { origin: View(0), length: op(0), last_op: op(2), commit: op(2) };
-    replica.on_peer_message(0, id(1), incarnation_of(1), PeerMessage::StartView { view, start });
+    receive(&mut replica, 0, 1, PeerMessage::StartView { view, start });
     drain(&mut replica);
     let takes_snapshot = |replica: &mut Replica, now, at| {
         replica.on_logged(now, view, op(at), op(at), op(at - 1), &payload);

@@ -1,13 +1,6 @@
 //! Tests of replay protection (U9). A replayed message must not extend a timeout, end a view or get a response.
 
 use super::*;
-use crate::wire::peer::{ViewStart, Vote};
-
-fn fresh(replica: &mut Replica, now: u64, peer: u8, message: &PeerMessage) -> Vec<Action> {
-    replica.on_member_heard(now, id(peer), incarnation_of(peer));
-    replica.on_peer_message(now, id(peer), incarnation_of(peer), message.clone());
-    drain(replica)
-}
 
 fn replay(replica: &mut Replica, now: u64, peer: u8, message: &PeerMessage) -> Vec<Action> {
     replica.on_old_message(now, id(peer), incarnation_of(peer), message.clone());
@@ -18,17 +11,11 @@ fn start(last_op: u64) -> ViewStart {
     ViewStart { origin: View(0), length: op(last_op), last_op: op(last_op), commit: op(0) }
 }
 
-fn batch_of(view: u64, at: u64) -> PeerMessage {
-    let payload = payload(&[(at, 1, &set("v"))]);
-    PeerMessage::NewState { view: View(view), ordered_in: View(0), first: op(at), last: op(at), payload }
-}
-
 /// Returns replica 2 of three in the view change to view 1, which replica 1 has announced.
 fn in_view_change() -> Replica {
     let mut replica = follower(2, 3);
-    fresh(&mut replica, 0, 1, &start_view_change(1));
-    replica.on_frozen(0, 0);
-    fresh(&mut replica, 0, 1, &start_view_change(1));
+    leave_view(&mut replica, 1, 1);
+    deliver(&mut replica, 0, 1, start_view_change(1));
     replica
 }
 
@@ -36,20 +23,17 @@ fn in_view_change() -> Replica {
 #[test]
 fn replayed_request_gets_no_response() {
     for request in [
-        PeerMessage::NeedPrepares { view: View(0), have: op(0), upto: op(1) },
+        need_prepares(0, 1),
         PeerMessage::GetState { view: View(0), after: op(0), upto: op(1) },
-        PeerMessage::GetSnapshot { op: op(0), offset: 0 },
+        get_snapshot(0, 0),
         PeerMessage::AskFingerprint { op: op(1) },
         PeerMessage::AskStartView { view: View(0) },
         PeerMessage::Recovery { nonce: 7, view: View(0) },
     ] {
-        let mut replica = leading(3);
-        submit(&mut replica, 0, 1, 1, &set("v"));
-        drain(&mut replica);
-        replica.on_quorum(0, op(1));
+        let mut replica = leader_with_one_op();
         drain(&mut replica);
         assert_eq!(replay(&mut replica, 1000 * MS, 1, &request), [], "{request:?}");
-        assert_ne!(fresh(&mut replica, 1000 * MS, 1, &request), [], "{request:?}");
+        assert_ne!(deliver(&mut replica, 1000 * MS, 1, request.clone()), [], "{request:?}");
     }
 }
 
@@ -59,13 +43,13 @@ fn replay_does_not_extend_view_change() {
     for message in [
         PeerMessage::Fetching { view: View(1) },
         // The view has started with a log that only its leader has.
-        PeerMessage::StartView { view: View(1), start: start(9) },
+        start_view(1, 0, 9, 0),
     ] {
         let mut replica = in_view_change();
-        fresh(&mut replica, 0, 1, &message);
+        deliver(&mut replica, 0, 1, message.clone());
         for now in (0..5000).step_by(20) {
             replay(&mut replica, now * MS, 1, &message);
-            fresh(&mut replica, now * MS, 0, &start_view_change(1));
+            deliver(&mut replica, now * MS, 0, start_view_change(1));
             replica.on_tick(now * MS);
             drain(&mut replica);
         }
@@ -76,44 +60,42 @@ fn replay_does_not_extend_view_change() {
 #[test]
 fn replayed_batch_does_not_extend_view_change() {
     let mut replica = in_view_change();
-    fresh(&mut replica, 0, 1, &PeerMessage::StartView { view: View(1), start: start(9) });
-    fresh(&mut replica, 0, 1, &batch_of(1, 1));
+    deliver(&mut replica, 0, 1, start_view(1, 0, 9, 0));
+    deliver(&mut replica, 0, 1, batch_of(1, 0, 1, "v"));
     for now in (0..5000).step_by(20) {
-        replay(&mut replica, now * MS, 1, &batch_of(1, 1));
-        fresh(&mut replica, now * MS, 0, &start_view_change(1));
+        replay(&mut replica, now * MS, 1, &batch_of(1, 0, 1, "v"));
+        deliver(&mut replica, now * MS, 0, start_view_change(1));
         replica.on_tick(now * MS);
         drain(&mut replica);
     }
     assert!(replica.view() > View(1));
     // A batch that was only reordered is accepted.
     let mut replica = in_view_change();
-    fresh(&mut replica, 0, 1, &PeerMessage::StartView { view: View(1), start: start(2) });
-    fresh(&mut replica, 0, 1, &batch_of(1, 2));
-    replay(&mut replica, 0, 1, &batch_of(1, 1));
-    assert_eq!((replica.status().role, replica.status().last_op), (RoleName::Follower, op(2)));
+    deliver(&mut replica, 0, 1, start_view(1, 0, 2, 0));
+    deliver(&mut replica, 0, 1, batch_of(1, 0, 2, "v"));
+    replay(&mut replica, 0, 1, &batch_of(1, 0, 1, "v"));
+    assert_eq!((replica.role(), replica.status().last_op), (RoleName::Follower, op(2)));
 }
 
 #[test]
 fn replayed_batch_does_not_extend_recovery() {
-    const INCARNATION: u32 = 900;
-    let stored = StoredState::View { view: View(0), last_normal_view: View(0) };
+    let stored = stored_view(0);
     let mut replica =
         Replica::start(0, ReplicaConfig { incarnation: INCARNATION, ..config(2, 3) }, stored).unwrap();
-    introduce(&mut replica, 0, 0);
-    introduce(&mut replica, 0, 1);
+    introduce_all(&mut replica);
     replica.on_tick(0);
     let nonce = u64::from(INCARNATION) << 32 | 1;
     for (from, start) in [(0, Some(start(9))), (1, None)] {
         let view = View(0);
-        fresh(&mut replica, 0, from, &PeerMessage::RecoveryResponse { nonce, view, start });
+        deliver(&mut replica, 0, from, PeerMessage::RecoveryResponse { nonce, view, start });
     }
-    fresh(&mut replica, 0, 0, &batch_of(0, 1));
+    deliver(&mut replica, 0, 0, batch_of(0, 0, 1, "v"));
     let mut has_retried = false;
     for now in (0..2000).step_by(20) {
-        replay(&mut replica, now * MS, 0, &batch_of(0, 1));
+        replay(&mut replica, now * MS, 0, &batch_of(0, 0, 1, "v"));
         replica.on_tick(now * MS);
         let retry = PeerMessage::Recovery { nonce: nonce + 1, view: View(0) };
-        has_retried |= drain(&mut replica).contains(&Action::Send { to: id(1), message: retry });
+        has_retried |= drain(&mut replica).contains(&send_to(1, retry));
     }
     assert!(has_retried);
 }
@@ -121,13 +103,11 @@ fn replayed_batch_does_not_extend_recovery() {
 /// The sender may have recovered since.
 #[test]
 fn replay_does_not_declare_state_lost() {
-    let stored = StoredState::View { view: View(0), last_normal_view: View(0) };
-    let mut replica = Replica::start(0, config(2, 3), stored).unwrap();
-    introduce(&mut replica, 0, 0);
-    introduce(&mut replica, 0, 1);
+    let mut replica = Replica::start(0, config(2, 3), stored_view(0)).unwrap();
+    introduce_all(&mut replica);
     let not_normal =
         PeerMessage::NotNormal { nonce: u64::from(incarnation_of(2)) << 32 | 1, recovering: true };
-    fresh(&mut replica, 0, 1, &not_normal);
+    deliver(&mut replica, 0, 1, not_normal.clone());
     for now in (0..20_000).step_by(20) {
         replay(&mut replica, now * MS, 1, &not_normal);
         replica.on_tick(now * MS);
@@ -138,8 +118,7 @@ fn replay_does_not_declare_state_lost() {
 /// Members report the voters only once, in the handshake, and other packets may overtake that.
 #[test]
 fn reordered_voters_report_is_accepted() {
-    let stored = StoredState::View { view: View(0), last_normal_view: View(0) };
-    let mut replica = Replica::start(0, config(2, 3), stored).unwrap();
+    let mut replica = Replica::start(0, config(2, 3), stored_view(0)).unwrap();
     let [earlier, later] = [5, 9].map(|at| Voters::new(op(at), ReplicaSet::all(2)));
     for voters in [later, earlier] {
         replay(&mut replica, 0, 1, &PeerMessage::Voters { who: voters, members: 3 });
@@ -155,7 +134,7 @@ fn replayed_recovery_does_not_end_view() {
     let silent = replica.config().leader_timeout_ns + 1;
     assert_eq!(replay(&mut replica, silent, 0, &recovery), []);
     assert_eq!(
-        fresh(&mut replica, silent, 0, &recovery),
+        deliver(&mut replica, silent, 0, recovery.clone()),
         [Action::Freeze],
         "the leader has just lost its log"
     );
@@ -165,17 +144,15 @@ fn replayed_recovery_does_not_end_view() {
 #[test]
 fn replayed_pre_votes_do_not_end_view() {
     for pre_vote in [PeerMessage::Suspect { view: View(0) }, start_view_change(0)] {
-        let mut replica = following(5);
-        (2..5).for_each(|peer| introduce(&mut replica, 0, peer));
-        drain(&mut replica);
+        let mut replica = follower(1, 5);
         let silent = replica.config().leader_timeout_ns + 1;
         replica.on_tick(silent);
         drain(&mut replica);
         for peer in 2..5 {
             assert_eq!(replay(&mut replica, silent, peer, &pre_vote), [], "{pre_vote:?}");
         }
-        fresh(&mut replica, silent, 2, &pre_vote);
-        assert_eq!(fresh(&mut replica, silent, 3, &pre_vote), [Action::Freeze], "{pre_vote:?}");
+        deliver(&mut replica, silent, 2, pre_vote.clone());
+        assert_eq!(deliver(&mut replica, silent, 3, pre_vote.clone()), [Action::Freeze], "{pre_vote:?}");
     }
 }
 
@@ -183,15 +160,9 @@ fn replayed_pre_votes_do_not_end_view() {
 #[test]
 fn replayed_keepalive_does_not_stall_download() {
     let mut replica = following(3);
-    fresh(&mut replica, 0, 0, &PeerMessage::StateGone { view: View(0), oldest: op(9) });
-    let keepalive = PeerMessage::SnapshotChunk {
-        view: View(0),
-        op: op(8),
-        total_bytes: 0,
-        offset: 0,
-        bytes: Bytes::new(),
-    };
-    fresh(&mut replica, 0, 0, &keepalive);
+    deliver(&mut replica, 0, 0, PeerMessage::StateGone { view: View(0), oldest: op(9) });
+    let keepalive = keepalive(8);
+    deliver(&mut replica, 0, 0, keepalive.clone());
     let mut requests = 0;
     for now in 0..1000 {
         replay(&mut replica, now * MS, 0, &keepalive);
@@ -208,22 +179,18 @@ fn replayed_keepalive_does_not_stall_download() {
 #[test]
 fn idempotent_messages_are_harmless() {
     let mut replica = leading(3);
-    let hello = PeerMessage::Hello { config_hash: HASH, born: incarnation_of(1) };
-    let welcome =
-        PeerMessage::Welcome { config_hash: HASH, incarnation: incarnation_of(1), born: incarnation_of(0) };
+    let hello = hello_message(incarnation_of(1));
+    let welcome = welcome_message(incarnation_of(1), 0);
     for _ in 0..3 {
-        assert_eq!(
-            replay(&mut replica, 0, 1, &hello),
-            [Action::Send { to: id(1), message: welcome.clone() }]
-        );
+        assert_eq!(replay(&mut replica, 0, 1, &hello), [send_to(1, welcome.clone())]);
     }
-    let vote = Vote { last_normal_view: View(0), last_op: op(0), commit: op(0) };
+    let vote = vote(0, 0, 0);
     let before = replica.status();
     for message in [
         PeerMessage::Stable { view: View(0), op: op(3) },
         PeerMessage::DoViewChange { view: View(0), vote },
         PeerMessage::RecoveryResponse { nonce: 1, view: View(0), start: None },
-        batch_of(0, 1),
+        batch_of(0, 0, 1, "v"),
         PeerMessage::StateGone { view: View(0), oldest: op(2) },
         PeerMessage::Fingerprint { op: op(0), fingerprint: 1, oldest: op(0) },
     ] {
@@ -263,9 +230,9 @@ fn replayed_path_mtu_is_ignored() {
     let report = |payload_bytes| PeerMessage::Reach { payload_bytes };
     let mut leader = leading(3);
     let wide = leader.batch_bytes_max();
-    fresh(&mut leader, 0, 1, &report(300));
+    deliver(&mut leader, 0, 1, report(300));
     assert!(leader.batch_bytes_max() < wide);
-    fresh(&mut leader, 0, 1, &report(9000));
+    deliver(&mut leader, 0, 1, report(9000));
     replay(&mut leader, 0, 1, &report(300));
     assert_eq!(leader.batch_bytes_max(), wide);
 }
@@ -275,8 +242,8 @@ fn replayed_path_mtu_is_ignored() {
 fn replayed_state_limit_is_ignored() {
     let report = |state_bytes| PeerMessage::Host { unix_ms: 0, state_bytes };
     let mut leader = leading(3);
-    fresh(&mut leader, 0, 1, &report(5));
-    fresh(&mut leader, 0, 1, &report(9));
+    deliver(&mut leader, 0, 1, report(5));
+    deliver(&mut leader, 0, 1, report(9));
     replay(&mut leader, 0, 1, &report(5));
     assert_eq!(leader.state_bytes_max(), Some(9));
 }

@@ -97,7 +97,7 @@ fn repair_is_immediate_and_deduplicated() {
     let mut replica = with_prepared(3, 10, |_| ());
     let mut need = |now: u64, have: u64, upto: u64, view: u64| {
         let request = PeerMessage::NeedPrepares { view: View(view), have: op(have), upto: op(upto) };
-        replica.on_peer_message(now, id(2), incarnation_of(2), request);
+        receive(&mut replica, now, 2, request);
         let sent = resends(&drain(&mut replica));
         sent.iter().map(|resend| resend.0).collect::<Vec<u64>>()
     };
@@ -111,11 +111,8 @@ fn repair_is_immediate_and_deduplicated() {
 
 #[test]
 fn late_member_gets_whole_log() {
-    let config = ReplicaConfig { begins_with_all: false, ..config(0, 3) };
-    let mut replica = Replica::new(0, config).unwrap();
-    let welcome =
-        PeerMessage::Welcome { config_hash: HASH, incarnation: incarnation_of(0), born: incarnation_of(1) };
-    replica.on_peer_message(0, id(1), incarnation_of(1), welcome);
+    let mut replica = Replica::new(0, config(0, 3)).unwrap();
+    receive(&mut replica, 0, 1, welcome_message(incarnation_of(0), 1));
     replica.on_tick(200 * MS);
     drain(&mut replica);
     submit(&mut replica, 200 * MS, 1, 1, &get());

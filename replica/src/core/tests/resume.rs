@@ -27,15 +27,10 @@ impl Group {
             meta.starts.record_start(Entropy { unix_ms: 0, random: u64::from(incarnation_of(me)) << 16 });
             let met = (0..members as u8).map(incarnation_of).collect();
             let config = ReplicaConfig { past: meta, met, durable: true, ..config(me, members) };
-            let entry = |at| LogEntry {
-                view: View(4),
-                first: op(at),
-                last: op(at),
-                payload: payload(&[(at, 1, &set("v"))]),
-            };
+
             // A damaged log may claim a view of which it holds nothing.
             let last_normal_view = View(4 + u64::from(state == Incomplete && me == 0));
-            let log = (1..=ops).map(entry).collect();
+            let log = entries(4, ops);
             Replica::start(
                 0,
                 config,

@@ -1,24 +1,11 @@
 //! Tests of rollback detection and replacement in the legacy handshake (D7, D9).
 
 use super::*;
-use crate::core::meta::ReplicaMeta;
-use crate::wire::peer::ViewStart;
-
-const INCARNATION: u32 = 900;
-
-/// Drains the replica, and returns the last metadata that it saved.
-fn saved_meta(replica: &mut Replica) -> Option<ReplicaMeta> {
-    let actions: Vec<Action> = std::iter::from_fn(|| replica.next_action()).collect();
-    actions.into_iter().rev().find_map(|action| match action {
-        Action::SavePast(meta) => Some(meta),
-        _ => None,
-    })
-}
 
 fn meta_with(incarnations: &[u32]) -> ReplicaMeta {
-    let mut meta_with = ReplicaMeta::default();
-    incarnations.iter().for_each(|known| meta_with.record_incarnation(0, *known));
-    meta_with
+    let mut meta = ReplicaMeta::default();
+    incarnations.iter().for_each(|known| meta.record_incarnation(0, *known));
+    meta
 }
 
 fn rollback_query(known: u32, held: u64) -> PeerMessage {
@@ -35,30 +22,20 @@ fn restarted(incarnations: &[u32]) -> Replica {
         durable: true,
         ..config(2, 3)
     };
-    let entry = |at: u64| LogEntry {
-        view: View(4),
-        first: op(at),
-        last: op(at),
-        payload: payload(&[(at, 1, &set("v"))]),
-    };
-    let log = (1..=3).map(entry).collect();
-    let stored = StoredState::Log { view: View(4), last_normal_view: View(4), snapshot: None, log };
-    let mut replica = Replica::start(0, config, stored).unwrap();
-    drain(&mut replica);
-    replica
+
+    started_with(config, stored_log(4, entries(4, 3)))
 }
 
 #[test]
 fn restarted_peer_is_admitted_after_rollback_check() {
     let mut leader = leading(3);
-    submit(&mut leader, 0, 7, 1, &set("v"));
-    drain(&mut leader);
+    prepare_write(&mut leader, 7);
     leader.on_acked(id(2), op(1));
-    let hello = PeerMessage::Hello { config_hash: HASH, born: incarnation_of(2) };
+    let hello = hello_message(incarnation_of(2));
     leader.on_peer_message(0, id(2), INCARNATION, hello.clone());
     let (in_view, held) = (View(0), op(1));
     let query = PeerMessage::Met { incarnation: INCARNATION, life: incarnation_of(2), in_view, held };
-    let ours = PeerMessage::Hello { config_hash: HASH, born: incarnation_of(0) };
+    let ours = hello_message(incarnation_of(0));
     assert_eq!(sent(&drain(&mut leader), 2), [&query, &ours], "no Welcome yet");
     // Responses about the wrong incarnation, or from the wrong one, do not count.
     leader.on_peer_message(0, id(2), INCARNATION, PeerMessage::Remembers { life: incarnation_of(2) - 1 });
@@ -71,7 +48,7 @@ fn restarted_peer_is_admitted_after_rollback_check() {
     assert!(matches!(sent(&drain(&mut leader), 2)[0], PeerMessage::Welcome { .. }));
     welcomed_by(&mut leader, 0, 2, INCARNATION);
     assert_eq!(
-        saved_meta(&mut leader).unwrap().peer_incarnation(id(2)),
+        saved_meta_in(&drain_all(&mut leader)).peer_incarnation(id(2)),
         INCARNATION,
         "stored for the next rollback check"
     );
@@ -98,7 +75,7 @@ fn intact_directory_passes_rollback_check() {
     let outdated =
         PeerMessage::Met { incarnation: INCARNATION - 1, life: 300, in_view: View(5), held: op(9) };
     assert_eq!(deliver(&mut replica, 0, 0, outdated), []);
-    assert_eq!((replica.status().role, replica.view()), (RoleName::ViewChange, View(4)));
+    assert_eq!((replica.role(), replica.view()), (RoleName::ViewChange, View(4)));
 }
 
 #[test]
@@ -106,15 +83,15 @@ fn rollback_is_stored_and_recovers_in_far_view() {
     // The directory lacks an incarnation, or an op of its last incarnation.
     for (known, held) in [(300, 3), (200, 4)] {
         let mut replica = restarted(&[100, 200, INCARNATION]);
-        replica.on_peer_message(0, id(0), self::incarnation_of(0), rollback_query(known, held));
-        let actions: Vec<Action> = std::iter::from_fn(|| replica.next_action()).collect();
+        replica.on_peer_message(0, id(0), incarnation_of(0), rollback_query(known, held));
+        let actions = drain_all(&mut replica);
         let recorded =
             position(&actions, |action| matches!(action, Action::SavePast(meta) if meta.needs_recovery()));
         let saved = position(&actions, |action| matches!(action, Action::SaveState { .. }));
         let answered = position(&actions, |action| matches!(action, Action::Send { .. }));
         assert!(recorded < saved && saved < answered, "{actions:?}");
         assert!(actions.contains(&Action::Warn(Warning::Forgot { life: known })));
-        assert_eq!(replica.status().role, RoleName::Recovering);
+        assert_eq!(replica.role(), RoleName::Recovering);
         assert!(replica.view() > View(1_000_000));
 
         // A second report changes nothing.
@@ -132,24 +109,19 @@ fn rollback_is_stored_and_recovers_in_far_view() {
             log: replica.log().entries_from(op(1)).cloned().collect(),
         };
         let again = Replica::start(0, again, stored).unwrap();
-        assert_eq!(again.status().role, RoleName::Recovering);
+        assert_eq!(again.role(), RoleName::Recovering);
     }
 }
 
 fn saved_meta_in(actions: &[Action]) -> ReplicaMeta {
-    let saved = actions.iter().rev().find_map(|action| match action {
-        Action::SavePast(meta) => Some(meta.clone()),
-        _ => None,
-    });
-    saved.expect("the metadata was saved")
+    select!(actions, Action::SavePast(meta) => meta.clone()).next_back().expect("the metadata was saved")
 }
 
 /// Recovery fetches everything after the known commit number.
 #[test]
 fn rolled_back_replica_fetches_from_commit() {
     let mut replica = restarted(&[100, 200, INCARNATION]);
-    introduce(&mut replica, 0, 0);
-    introduce(&mut replica, 0, 1);
+    introduce_all(&mut replica);
     deliver(&mut replica, 0, 0, rollback_query(300, 3));
     replica.on_tick(0);
     drain(&mut replica);
@@ -172,7 +144,7 @@ fn incarnations_of_older_releases_count_as_known() {
     meta.record_incarnation(530, 540);
     let known: Vec<u32> = [1, 500, 501, 502, 510, 511, 530, 531, 540]
         .into_iter()
-        .filter(|l| meta.has_incarnation(*l))
+        .filter(|n| meta.has_incarnation(*n))
         .collect();
     assert_eq!(known, [1, 500, 501, 510, 511, 530, 540]);
     for incarnation in 541..3000 {
@@ -202,14 +174,14 @@ fn replacement_recovers_in_far_view() {
     lost.mark_log_incomplete();
     let mut replica = replacement(lost);
     drain(&mut replica);
-    assert_eq!((replica.status().role, replica.view()), (RoleName::Recovering, View(0)));
-    replica.on_peer_message(0, id(0), incarnation_of(0), rollback_query(0, 0));
+    assert_eq!((replica.role(), replica.view()), (RoleName::Recovering, View(0)));
+    receive(&mut replica, 0, 0, rollback_query(0, 0));
     let view = replica.view();
     assert!(view > View(1_000_000));
     // The replica crashes after saving its metadata, and before saving its view.
-    let recorded = saved_meta(&mut replica).unwrap();
+    let recorded = saved_meta_in(&drain_all(&mut replica));
     let mut again = replacement(recorded);
-    assert_eq!((again.status().role, again.view()), (RoleName::Recovering, view));
+    assert_eq!((again.role(), again.view()), (RoleName::Recovering, view));
     drain(&mut again);
     let actions = deliver(&mut again, 0, 1, rollback_query(0, 0));
     assert_eq!(sent(&actions, 1)[0], &PeerMessage::Remembers { life: 0 });
@@ -222,18 +194,15 @@ fn replacement_always_gets_rollback_query() {
     for knows_predecessor in [false, true] {
         let mut leader = leading(3);
         if !knows_predecessor {
-            leader = Replica::new(0, ReplicaConfig { begins_with_all: false, ..config(0, 3) }).unwrap();
+            leader = Replica::new(0, config(0, 3)).unwrap();
         }
-        let hello = PeerMessage::Hello { config_hash: HASH, born: REPLACEMENT };
+        let hello = hello_message(REPLACEMENT);
         let mut welcomes = || {
             report_no_cluster_id(&mut leader, 0, 2, INCARNATION);
             leader.on_peer_message(0, id(2), INCARNATION, hello.clone());
             let actions = drain(&mut leader);
             let responses = sent(&actions, 2);
-            let known = responses.iter().find_map(|message| match message {
-                PeerMessage::Met { life: known, .. } => Some(*known),
-                _ => None,
-            });
+            let known = select!(&responses, PeerMessage::Met { life: known, .. } => *known).next();
             (responses.iter().any(|message| matches!(message, PeerMessage::Welcome { .. })), known)
         };
         let expected = if knows_predecessor { incarnation_of(2) } else { 0 };
@@ -253,24 +222,18 @@ fn replacement_with_reused_incarnation_is_rejected() {
         report_no_cluster_id(&mut leader, 0, 2, INCARNATION);
         leader.on_peer_message(0, id(2), INCARNATION, message);
         report_no_cluster_id(&mut leader, 0, 2, INCARNATION);
-        leader.on_peer_message(
-            0,
-            id(2),
-            INCARNATION,
-            PeerMessage::Hello { config_hash: HASH, born: storage_id },
-        );
+        leader.on_peer_message(0, id(2), INCARNATION, hello_message(storage_id));
         let actions = drain(&mut leader);
         sent(&actions, 2).into_iter().cloned().collect::<Vec<_>>()
     };
-    exchange(REPLACEMENT, PeerMessage::Hello { config_hash: HASH, born: REPLACEMENT });
+    exchange(REPLACEMENT, hello_message(REPLACEMENT));
     exchange(REPLACEMENT, PeerMessage::Remembers { life: incarnation_of(2) });
     let welcome =
         PeerMessage::Welcome { config_hash: HASH, incarnation: incarnation_of(0), born: REPLACEMENT };
     assert!(matches!(exchange(REPLACEMENT, welcome)[0], PeerMessage::Welcome { .. }));
     let refused =
         PeerMessage::Refused { incarnation: INCARNATION, reason: Refusal::Restarted { known: INCARNATION } };
-    let next = PeerMessage::Hello { config_hash: HASH, born: REPLACEMENT + 1 };
-    assert!(exchange(REPLACEMENT + 1, next).contains(&refused));
+    assert!(exchange(REPLACEMENT + 1, hello_message(REPLACEMENT + 1)).contains(&refused));
 }
 
 /// D7 cannot prevent this loss, so it is reported.
@@ -278,14 +241,10 @@ fn replacement_with_reused_incarnation_is_rejected() {
 fn reports_truncation_and_late_rollback_detection() {
     let mut replica = restarted(&[100, 200, INCARNATION]);
     introduce(&mut replica, 0, 0);
-    let start = ViewStart { origin: View(5), length: op(0), last_op: op(0), commit: op(0) };
-    replica.on_peer_message(0, id(0), incarnation_of(0), PeerMessage::StartView { view: View(6), start });
-    replica.on_peer_message(0, id(1), incarnation_of(1), rollback_query(300, 3));
-    let actions: Vec<Action> = std::iter::from_fn(|| replica.next_action()).collect();
-    assert!(
-        actions.contains(&Action::Say(crate::core::ReplicaEvent::GivesUp { first: op(1) })),
-        "{actions:?}"
-    );
+    receive(&mut replica, 0, 0, start_view(6, 5, 0, 0));
+    receive(&mut replica, 0, 1, rollback_query(300, 3));
+    let actions = drain_all(&mut replica);
+    assert!(actions.contains(&Action::Say(ReplicaEvent::GivesUp { first: op(1) })), "{actions:?}");
     assert!(actions.contains(&Action::Warn(Warning::ServedFromCopy)), "{actions:?}");
 }
 
@@ -293,7 +252,7 @@ fn reports_truncation_and_late_rollback_detection() {
 #[test]
 fn queries_are_not_waived_for_newer_releases() {
     let proofs: [fn(&mut Replica, u8); 3] = [
-        |replica, _| replica.state.set_view(CHANGEABLE),
+        |replica, _| replica.state.set_view(RECONFIGURABLE),
         |replica, _| replica.require_version(crate::wire::info::Version::RECONFIGURATION),
         |replica, peer| {
             let voters = PeerMessage::Voters { who: Voters::initial(5), members: 5 };
@@ -306,11 +265,7 @@ fn queries_are_not_waived_for_newer_releases() {
         replica.state.update_meta(&mut replica.ctx, |meta| meta.set_cluster_id(77));
         prove(&mut replica, peer);
         for _ in 0..300 {
-            let welcome = PeerMessage::Welcome {
-                config_hash: HASH,
-                incarnation: incarnation_of(0),
-                born: incarnation_of(peer),
-            };
+            let welcome = welcome_message(incarnation_of(0), peer);
             replica.on_peer_message(0, id(peer), INCARNATION, welcome);
         }
         assert_ne!(replica.peers[id(peer)].incarnation(), Some(INCARNATION), "replica {peer}");
@@ -321,13 +276,12 @@ fn queries_are_not_waived_for_newer_releases() {
 fn rollback_overrides_view_change_during_freeze() {
     let rollback =
         PeerMessage::Met { incarnation: incarnation_of(1), life: 7, in_view: View(0), held: op(0) };
-    for messages in
-        [[rollback.clone(), start_view_change(CHANGEABLE.0)], [start_view_change(CHANGEABLE.0), rollback]]
-    {
+    for messages in [
+        [rollback.clone(), start_view_change(RECONFIGURABLE.0)],
+        [start_view_change(RECONFIGURABLE.0), rollback],
+    ] {
         let mut replica = follower(1, 3);
-        messages
-            .into_iter()
-            .for_each(|message| replica.on_peer_message(0, id(2), incarnation_of(2), message));
+        messages.into_iter().for_each(|message| receive(&mut replica, 0, 2, message));
         replica.on_frozen(0, 0);
         assert_eq!(replica.role(), RoleName::Recovering);
     }

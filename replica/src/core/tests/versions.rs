@@ -3,12 +3,8 @@
 use super::network::Network;
 use super::*;
 
-fn members(ids: &[u8]) -> ReplicaSet {
-    ids.iter().copied().map(id).collect()
-}
-
 fn started(learners: usize, old: &[u8]) -> Network {
-    let mut network = Network { old: members(old), ..Network::new(3, learners) };
+    let mut network = Network { old: ids(old), ..Network::new(3, learners) };
     old.iter().for_each(|old| network.replicas[usize::from(*old)].peers.awaits_first_commit = false);
     network.run(500);
     network
@@ -53,26 +49,12 @@ impl Network {
     }
 }
 
-fn encoded(command: Command<'_>) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    command.encode(&mut bytes).unwrap();
-    bytes
-}
-
-fn plain_write() -> Vec<u8> {
-    encoded(Command::Set { key: b"k", value: b"v" })
-}
-
-fn gated_write() -> Vec<u8> {
-    encoded(Command::GatedSet { key: b"k", value: b"v" })
-}
-
 #[test]
 fn new_group_accepts_gated_writes_with_member_down() {
     for (old, version, status) in [(&[][..], 3, ReplyStatus::Ok), (&[2], 1, ReplyStatus::BadRequest)] {
         let mut network = started(0, old);
         assert_eq!((network.versions(), network.leader().view()), (vec![version; 3], View(0)));
-        network.down = members(&[2]);
+        network.down = ids(&[2]);
         (0..2).for_each(|member| network.restart(member));
         network.run(2000);
         assert_eq!(network.write(&gated_write()), status);
@@ -94,10 +76,10 @@ fn version_3_write_needs_explicit_upgrade() {
 fn new_group_with_0_1_1_moves_to_version_2_after_first_op() {
     for old in [0, 2] {
         let mut network = started(0, &[old]);
-        assert_eq!(network.write(&plain_write()), ReplyStatus::Ok);
+        assert_eq!(network.write(&set("v")), ReplyStatus::Ok);
         network.run(1000);
         assert_eq!(network.versions(), [2; 3]);
-        network.down = members(&[2]);
+        network.down = ids(&[2]);
         (0..2).for_each(|member| network.restart(member));
         network.run(2000);
         assert_eq!(network.write(&gated_write()), ReplyStatus::Ok);
@@ -107,7 +89,7 @@ fn new_group_with_0_1_1_moves_to_version_2_after_first_op() {
 #[test]
 fn new_group_reaches_version_3_despite_lost_infos() {
     let mut network = started(0, &[2]);
-    assert_eq!((network.write(&plain_write()), network.versions()), (ReplyStatus::Ok, vec![2; 3]));
+    assert_eq!((network.write(&set("v")), network.versions()), (ReplyStatus::Ok, vec![2; 3]));
     network.old = ReplicaSet::EMPTY;
     network.run(3000);
     assert_eq!(network.versions(), [3; 3]);
@@ -115,12 +97,12 @@ fn new_group_reaches_version_3_despite_lost_infos() {
 
 #[test]
 fn group_with_data_stays_at_version_1() {
-    let mut network = Network { old: members(&[2]), down: members(&[3]), ..Network::new(3, 1) };
+    let mut network = Network { old: ids(&[2]), down: ids(&[3]), ..Network::new(3, 1) };
     network.run(500);
-    assert_eq!(network.write(&plain_write()), ReplyStatus::Ok);
+    assert_eq!(network.write(&set("v")), ReplyStatus::Ok);
     network.down = ReplicaSet::EMPTY;
     network.run(3000);
-    assert_eq!((network.write(&plain_write()), network.versions()), (ReplyStatus::Ok, vec![1; 4]));
+    assert_eq!((network.write(&set("v")), network.versions()), (ReplyStatus::Ok, vec![1; 4]));
 }
 
 #[test]
@@ -134,7 +116,7 @@ fn upgrade_needs_request_and_support_of_all_voters() {
     assert_eq!((network.write(&gated_write()), network.versions()), (ReplyStatus::Ok, vec![2; 3]));
     assert_eq!(network.remove(2), ChangeProgress::Refused(ChangeRejection::OldVersion(2)));
 
-    network.down = members(&[1]);
+    network.down = ids(&[1]);
     assert_eq!((network.upgrade(false), network.versions()), (ChangeProgress::Done, vec![3, 2, 3]));
     network.down = ReplicaSet::EMPTY;
     network.run(1000);
@@ -145,7 +127,7 @@ fn upgrade_needs_request_and_support_of_all_voters() {
 fn version_3_group_excludes_older_release() {
     let mut network = started(0, &[]);
     network.history.clear();
-    network.old = members(&[2]);
+    network.old = ids(&[2]);
     network.restart(2);
     network.run(5000);
     assert_eq!(network.replicas[0].peers[id(2)].incarnation(), Some(incarnation_of(2)));
@@ -160,7 +142,7 @@ fn version_3_group_excludes_older_release() {
 #[test]
 fn removed_learner_does_not_block_compaction() {
     let mut network = started(1, &[3]);
-    network.down = members(&[3]);
+    network.down = ids(&[3]);
     network.write(&set("v"));
     network.run(1000);
     assert!(!network.leader().log().is_empty(), "the log is kept for the learner");
@@ -186,7 +168,7 @@ fn removed_learner_does_not_block_compaction() {
 fn removed_leader_transfers_stops_and_cannot_return() {
     let mut network = started(0, &[]);
     assert_eq!(network.remove(0), ChangeProgress::Done);
-    assert_eq!(network.leader().voters().voters(), members(&[1, 2]));
+    assert_eq!(network.leader().voters().voters(), ids(&[1, 2]));
     for _ in 0..2 {
         network.run(1000);
         let last = network.history.iter().rfind(|(member, _)| *member == id(0));

@@ -1,31 +1,6 @@
 //! Tests of view changes.
 
 use super::*;
-use crate::wire::peer::{ViewStart, Vote};
-
-pub(super) fn vote(last_normal_view: u64, last_op: u64, commit: u64) -> Vote {
-    Vote { last_normal_view: View(last_normal_view), last_op: op(last_op), commit: op(commit) }
-}
-
-pub(super) fn do_view_change(view: u64, vote: Vote) -> PeerMessage {
-    PeerMessage::DoViewChange { view: View(view), vote }
-}
-
-fn start_view(view: u64, origin: u64, length: u64, commit: u64) -> PeerMessage {
-    let (last_op, commit) = (op(length), op(commit));
-    let start = ViewStart { origin: View(origin), length: op(length), last_op, commit };
-    PeerMessage::StartView { view: View(view), start }
-}
-
-fn batch_of(view: u64, ordered_in: u64, at: u64, value: &str) -> PeerMessage {
-    PeerMessage::NewState {
-        view: View(view),
-        ordered_in: View(ordered_in),
-        first: op(at),
-        last: op(at),
-        payload: payload(&[(at, 1, &set(value))]),
-    }
-}
 
 fn is_save(action: &Action) -> bool {
     matches!(action, Action::SaveState { .. })
@@ -94,15 +69,14 @@ fn best_log_is_staged_before_install() {
     assert_eq!(replica.status().last_op, op(2), "staged (U6)");
     let actions = deliver(&mut replica, 0, 2, batch_of(1, 0, 3, "c"));
     assert_eq!(prepares(&actions), [(5, 5)]);
-    assert_eq!(replica.status().role, RoleName::Leader);
+    assert_eq!(replica.role(), RoleName::Leader);
 }
 
 /// The voter with the best log fails during the fetch, so the view starts from the logs of other voters.
 #[test]
 fn stalled_fetch_restarts_vote_count() {
     let mut replica = follower(1, 5);
-    deliver(&mut replica, 0, 2, start_view_change(1));
-    replica.on_frozen(0, 0);
+    leave_view(&mut replica, 2, 1);
     drain(&mut replica);
     deliver(&mut replica, 0, 3, do_view_change(1, vote(0, 3, 0)));
     let actions = deliver(&mut replica, 0, 2, do_view_change(1, vote(0, 9, 0)));
@@ -125,8 +99,7 @@ fn uncommitted_tail_of_other_view_is_replaced() {
     }
     replica.on_commit(View(0), op(1));
     // View 5 started without this replica, which leads view 6.
-    deliver(&mut replica, 0, 2, start_view_change(6));
-    replica.on_frozen(0, 0);
+    leave_view(&mut replica, 2, 6);
     drain(&mut replica);
     deliver(&mut replica, 0, 3, do_view_change(6, vote(0, 1, 1)));
     let actions = deliver(&mut replica, 0, 2, do_view_change(6, vote(5, 2, 1)));
@@ -152,8 +125,7 @@ fn follower_installs_start_view_once() {
     let mut replica = follower(2, 3);
     log_op(&mut replica, 0, 1, "a");
     log_op(&mut replica, 0, 2, "b");
-    deliver(&mut replica, 0, 1, start_view_change(1));
-    replica.on_frozen(0, 0);
+    leave_view(&mut replica, 1, 1);
     drain(&mut replica);
     assert_eq!(deliver(&mut replica, 0, 0, start_view(1, 0, 2, 2)), [], "view 1 is not replica 0's");
     let actions = deliver(&mut replica, 0, 1, start_view(1, 0, 2, 2));
@@ -184,8 +156,7 @@ fn lagging_replica_requests_start_view() {
 #[test]
 fn leader_freezes_on_higher_view() {
     let mut replica = leading(3);
-    submit(&mut replica, 0, 1, 1, &set("v"));
-    drain(&mut replica);
+    prepare_write(&mut replica, 1);
     assert_eq!(deliver(&mut replica, 0, 2, start_view_change(1)), [Action::Freeze]);
     // L8: acks of the old view no longer count, and nothing is sent in it.
     replica.on_quorum(0, op(1));
@@ -200,8 +171,7 @@ fn leader_freezes_on_higher_view() {
 fn voter_waits_while_leader_fetches() {
     let fetching = |view| PeerMessage::Fetching { view: View(view) };
     let mut voter = follower(2, 3);
-    deliver(&mut voter, 0, 1, start_view_change(1));
-    voter.on_frozen(0, 0);
+    leave_view(&mut voter, 1, 1);
     deliver(&mut voter, 0, 1, start_view_change(1));
     for now in (0..3000).step_by(200) {
         deliver(&mut voter, now * MS, 1, fetching(1));
@@ -217,8 +187,7 @@ fn voter_waits_while_leader_fetches() {
 
     // The leader sends Fetching while it makes progress, and times out by itself.
     let mut leader = follower(1, 3);
-    deliver(&mut leader, 0, 2, start_view_change(1));
-    leader.on_frozen(0, 0);
+    leave_view(&mut leader, 2, 1);
     drain(&mut leader);
     let sends_fetching = |leader: &mut Replica, now: u64| {
         leader.on_tick(now * MS);
@@ -237,21 +206,13 @@ fn voter_waits_while_leader_fetches() {
 /// Otherwise a partitioned replica would run ahead in views, and disrupt the group when it returns.
 #[test]
 fn view_advances_only_with_quorum() {
-    let mut replica = follower(2, 3);
-    deliver(&mut replica, 0, 1, start_view_change(1));
-    replica.on_frozen(0, 0);
-    drain(&mut replica);
     let mut alone = follower(2, 5);
-    deliver(&mut alone, 0, 1, start_view_change(1));
-    alone.on_frozen(0, 0);
+    leave_view(&mut alone, 1, 1);
     for now in 1..100 {
         alone.on_tick(now * 100 * MS);
     }
     assert_eq!(alone.view(), View(1), "two of five");
-    assert!(
-        drain(&mut alone).contains(&Action::Send { to: id(0), message: start_view_change(1) }),
-        "it keeps announcing"
-    );
+    assert!(drain(&mut alone).contains(&send_to(0, start_view_change(1))), "it keeps announcing");
     for peer in [3, 4] {
         deliver(&mut alone, 10_000 * MS, peer, start_view_change(1));
     }
@@ -263,10 +224,8 @@ fn view_advances_only_with_quorum() {
 #[test]
 fn request_lost_in_view_change_is_accepted_again() {
     let mut replica = leading(3);
-    submit(&mut replica, 0, 7, 1, &set("v"));
-    drain(&mut replica);
-    deliver(&mut replica, 0, 2, start_view_change(3));
-    replica.on_frozen(0, 0);
+    prepare_write(&mut replica, 7);
+    leave_view(&mut replica, 2, 3);
     // View 3 is led by this replica again; the others never got the op.
     deliver(&mut replica, 0, 1, do_view_change(3, vote(2, 0, 0)));
     assert_eq!(replica.status().last_op, op(1), "only the barrier");
@@ -278,8 +237,7 @@ fn request_lost_in_view_change_is_accepted_again() {
 #[test]
 fn slow_fetch_is_retried_before_next_view() {
     let mut replica = follower(2, 3);
-    deliver(&mut replica, 0, 1, start_view_change(1));
-    replica.on_frozen(0, 0);
+    leave_view(&mut replica, 1, 1);
     deliver(&mut replica, 0, 1, start_view_change(1));
     drain(&mut replica);
     deliver(&mut replica, 0, 1, start_view(1, 0, 9, 9));
@@ -301,8 +259,7 @@ fn slow_fetch_is_retried_before_next_view() {
 fn stale_announcements_do_not_advance_view() {
     let mut replica = follower(1, 5);
     for peer in [2, 3] {
-        deliver(&mut replica, 0, peer, start_view_change(5));
-        replica.on_frozen(0, 0);
+        leave_view(&mut replica, peer, 5);
     }
     drain(&mut replica);
     for now in (0..60_000).step_by(10) {
@@ -329,8 +286,7 @@ fn host_limits_expire_with_view() {
     deliver(&mut replica, 0, 2, PeerMessage::Host { unix_ms: 0, state_bytes: 5 });
     deliver(&mut replica, 0, 2, PeerMessage::Reach { payload_bytes: 300 });
     assert!(replica.state_bytes_max() == Some(5) && replica.batch_bytes_max() < wide);
-    deliver(&mut replica, 0, 1, start_view_change(3));
-    replica.on_frozen(0, 0);
+    leave_view(&mut replica, 1, 3);
     drain(&mut replica);
     deliver(&mut replica, 0, 1, do_view_change(3, vote(0, 0, 0)));
     assert!(replica.is_leading());
@@ -343,8 +299,7 @@ const SECOND: u64 = 1000 * MS;
 fn in_view_change(me: u8, members: u8) -> Replica {
     let mut replica = Replica::new(0, ReplicaConfig { durable: true, ..config(me, members.into()) }).unwrap();
     (0..members).filter(|peer| *peer != me).for_each(|peer| introduce(&mut replica, 0, peer));
-    deliver(&mut replica, 0, 0, start_view_change(1));
-    replica.on_frozen(0, 0);
+    leave_view(&mut replica, 0, 1);
     drain(&mut replica);
     replica
 }

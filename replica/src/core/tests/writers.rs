@@ -5,12 +5,11 @@ use std::task::{self, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use super::network::Network;
-use super::view_change::{candidate, do_view_change, vote};
+use super::view_change::candidate;
 use super::*;
 use crate::client::calls::Calls;
 use crate::client::queue::Consumer;
 use crate::client::session::Group;
-use crate::core::plant::{Plant, Plants};
 use crate::wire::message::Conditions;
 use crate::{ClusterConfig, Reason, WriteError, Writer};
 
@@ -18,9 +17,7 @@ const WRITES: u8 = 120;
 const WINDOW: usize = 24;
 
 fn append(value: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    Command::Append { key: b"k", value }.encode(&mut bytes).unwrap();
-    bytes
+    encoded(Command::Append { key: b"k", value })
 }
 
 /// Some values need fragments.

@@ -214,7 +214,7 @@ impl Donor {
         false
     }
 
-    /// Sends the batches that hold the ops after `start_commit`, up to `upto` or the limit of one response.
+    /// Sends the batches that hold the ops after `after`, up to `upto` or the limit of one response.
     pub fn send_log(ctx: &mut Context, state: &State, to: ReplicaId, after: OpNumber, upto: OpNumber) {
         let mut ops = 0;
         for LogEntry { view: ordered_in, first, last, payload } in
