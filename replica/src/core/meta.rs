@@ -30,20 +30,16 @@ pub struct ReplicaMeta {
     #[serde(rename = "forgot")]
     needs_recovery: bool,
     /// The lowest view in which the replica may recover. It may have forgotten promises made in earlier views.
-    #[serde(default)]
-    #[serde(rename = "recovers_in")]
+    #[serde(default, rename = "recovers_in")]
     recovery_view: View,
     /// The cluster ID, or 0 if there is none yet (D8).
-    #[serde(default)]
-    #[serde(rename = "founding")]
+    #[serde(default, rename = "founding")]
     cluster_id: u64,
     /// The last voter change that this replica has committed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(rename = "electorate")]
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "electorate")]
     voters: Option<Voters>,
     /// The member addresses set by the log.
-    #[serde(default, skip_serializing_if = "MemberAddresses::is_empty")]
-    #[serde(rename = "places")]
+    #[serde(default, skip_serializing_if = "MemberAddresses::is_empty", rename = "places")]
     pub(super) addresses: MemberAddresses,
     /// With `needs_recovery`: the replica may resume voting without the operator (D10).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
