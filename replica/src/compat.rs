@@ -99,6 +99,14 @@ pub(crate) mod node {
         }
     }
 
+    /// Opens a member whose driver the caller runs.
+    pub mod opening {
+        pub use crate::node::startup::open::{OpenError, Opened};
+
+        /// A builder that stops before it starts a thread.
+        pub type Opening = crate::Builder<Opened>;
+    }
+
     /// The released names of the local transport.
     pub mod hatch {
         pub use crate::node::local::{LocalClient as Place, LocalTransport as Hatch};
@@ -147,6 +155,15 @@ pub(crate) mod wire_message {
 #[rustfmt::skip]
 impl<N> Builder<N> {
     pub fn answers_again(self, read_cache: bool) -> Self { self.read_cache(read_cache) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl node::opening::Opening {
+    pub fn new(group: impl Into<crate::Group>, id: u8) -> Self { Self::with_launcher(group.into(), id, None) }
+    #[must_use]
+    pub fn keys(mut self, keys: Option<crate::node::key_source::KeySource>) -> Self { self.open.keys = keys; self }
+    pub fn open(self) -> Result<node::opening::Opened, crate::OpenError> { self.open.open() }
 }
 
 #[doc(hidden)]

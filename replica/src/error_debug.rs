@@ -6,7 +6,7 @@ use crate::backup::BackupError;
 use crate::client::{Reason, WriteError};
 use crate::node::Stopped;
 use crate::node::config::ConfigError;
-use crate::node::opening::OpenError;
+use crate::node::startup::open::OpenError;
 
 /// A `main` that returns an error prints its `Debug` form, which should be readable.
 macro_rules! debug_is_display {

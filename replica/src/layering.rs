@@ -7,16 +7,22 @@ use std::path::Path;
 const LAYERS: &str = "util platform digest machine_id machine packed app wire config core storage client backup node \
                       simulate testing error_debug test_store compat layering lib";
 
+/// The components of `node`, lowest first.
+const NODE_LAYERS: &str = "app_thread addresses names settings key_source local metrics driver runtime admin startup handle builder mod";
+
 fn rank(module: &str) -> Option<usize> {
     LAYERS.split(' ').position(|layer| layer == module)
 }
 
-fn check(path: &Path, layer: usize) {
+/// Checks the path segment after each `prefix` in the files under `path`.
+fn check(path: &Path, prefix: &str, is_allowed: &dyn Fn(&str) -> bool) {
     if path.file_stem().is_some_and(|stem| stem == "tests") {
         return;
     }
     if path.is_dir() {
-        return fs::read_dir(path).unwrap().for_each(|entry| check(&entry.unwrap().path(), layer));
+        return fs::read_dir(path)
+            .unwrap()
+            .for_each(|entry| check(&entry.unwrap().path(), prefix, is_allowed));
     }
     let source = fs::read_to_string(path).unwrap_or_default();
     let code = source.split("mod tests {").next().unwrap();
@@ -24,11 +30,13 @@ fn check(path: &Path, layer: usize) {
         return;
     }
     for line in code.lines().filter(|line| !line.trim_start().starts_with("//")) {
-        for import in line.split("crate::").skip(1) {
+        for import in line.split(prefix).skip(1) {
             let module = import.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
-            // The crate root re-exports items of the layers up to `node`.
-            let is_allowed = module == "compat" || rank(module).or(rank("node")) <= Some(layer);
-            assert!(is_allowed, "{} imports a higher layer or the crate root: {line}", path.display());
+            assert!(
+                is_allowed(module),
+                "{} imports a higher layer or the crate root: {line}",
+                path.display()
+            );
         }
     }
 }
@@ -39,7 +47,24 @@ fn modules_import_only_lower_layers() {
         let path = entry.unwrap().path();
         let module = path.file_stem().unwrap().to_str().unwrap();
         if !module.starts_with('.') {
-            check(&path, rank(module).unwrap_or_else(|| panic!("add `{module}` to LAYERS")));
+            let layer = rank(module).unwrap_or_else(|| panic!("add `{module}` to LAYERS"));
+            // The crate root re-exports items of the layers up to `node`.
+            check(&path, "crate::", &|import| {
+                import == "compat" || rank(import).or(rank("node")) <= Some(layer)
+            });
+        }
+    }
+}
+
+#[test]
+fn node_components_import_only_lower_layers() {
+    let rank = |module: &str| NODE_LAYERS.split(' ').position(|layer| layer == module).unwrap_or(usize::MAX);
+    for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/node")).unwrap() {
+        let path = entry.unwrap().path();
+        let layer = rank(path.file_stem().unwrap().to_str().unwrap());
+        check(&path, "crate::node::", &|import| rank(import) <= layer);
+        if path.is_file() {
+            check(&path, "super::", &|import| rank(import) <= layer);
         }
     }
 }

@@ -65,7 +65,7 @@ pub use machine::{
     StateMachine, Stats,
 };
 pub use node::driver::{DriverError, Notice, Remedy};
-pub use node::opening::OpenError;
+pub use node::startup::open::OpenError;
 pub use node::{Admin, Health, NotSafe, Probes, ReloadError, TransferError};
 pub use node::{Builder, Group, Node, RawNode, Role, StartMode, Startup, Status, Stopped, Watch};
 pub use storage::StorageError;

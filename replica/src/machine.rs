@@ -513,136 +513,67 @@ impl fmt::Debug for Image {
     }
 }
 
+/// Implements a `&self` method by calling the boxed machine's method after `=`, or else the one with the same name.
+macro_rules! forward {
+    (fn $name:ident(&self $(, $arg:ident: $type:ty)*) $(-> $result:ty)? = $target:ident) => {
+        fn $name(&self $(, $arg: $type)*) $(-> $result)? {
+            (**self).$target($($arg),*)
+        }
+    };
+    (fn $name:ident $args:tt $(-> $result:ty)?) => {
+        forward!(fn $name $args $(-> $result)? = $name);
+    };
+}
+
 impl StateMachine for Box<dyn StateMachine> {
     fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt> {
         (**self).apply(command, at, response)
-    }
-
-    fn read(&self, query: &[u8], response: &mut Vec<u8>) {
-        (**self).read(query, response);
-    }
-
-    fn app_state(&self) -> Option<&dyn Any> {
-        (**self).app_state()
     }
 
     fn as_on_disk(&mut self) -> Option<&mut OnDisk> {
         (**self).as_on_disk()
     }
 
-    fn run_query(
-        &self,
-        query: &[u8],
-        time_ms: Option<u64>,
-        response: &mut Vec<u8>,
-    ) -> Result<(), MachineError> {
-        (**self).run_query(query, time_ms, response)
-    }
-
-    fn state_digest(&self) -> Option<StateDigest> {
-        (**self).state_digest()
-    }
-
-    fn image(&self) -> Image {
-        (**self).image()
-    }
-
     fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
         (**self).restore(version, image)
-    }
-
-    fn restores_concurrently(&self) -> bool {
-        (**self).restores_concurrently()
-    }
-
-    fn check(&self, request: &[u8], kind: RequestKind) -> Option<RequestKind> {
-        (**self).check(request, kind)
-    }
-
-    fn is_version_gated(&self, command: &[u8]) -> bool {
-        (**self).is_version_gated(command)
-    }
-
-    fn required_protocol_version(&self, request: &[u8]) -> u8 {
-        (**self).required_protocol_version(request)
-    }
-
-    fn grows(&self, command: &[u8]) -> bool {
-        (**self).grows(command)
-    }
-
-    fn read_at_time(&self, query: &[u8], time_ms: u64, response: &mut Vec<u8>) {
-        (**self).read_at_time(query, time_ms, response);
-    }
-
-    fn has_room_for(&self, command: &[u8], pending_bytes: usize) -> bool {
-        (**self).has_room_for(command, pending_bytes)
-    }
-
-    fn reclaim_ops(&self, time_ms: u64) -> u64 {
-        (**self).reclaim_ops(time_ms)
     }
 
     fn advance(&mut self, at: At) {
         (**self).advance(at);
     }
 
-    fn next_timer_ms(&self) -> Option<u64> {
-        (**self).next_timer_ms()
-    }
-
     fn on_timer(&mut self, at: At) {
         (**self).on_timer(at);
     }
 
-    fn response_bytes_max(&self) -> usize {
-        (**self).response_bytes_max()
-    }
-
-    fn expires_at_ms(&self, query: &[u8]) -> Option<u64> {
-        (**self).expires_at_ms(query)
-    }
-
-    fn cache_key(&self, query: &[u8]) -> Option<CacheKey> {
-        (**self).cache_key(query)
-    }
-
-    fn invalidations(&self, command: &[u8], invalidations: &mut Invalidations) {
-        (**self).invalidations(command, invalidations);
-    }
-
-    fn stats(&self) -> Stats {
-        (**self).stats()
-    }
-
-    fn machine_id(&self) -> String {
-        (**self).machine_id()
-    }
-
-    fn recognizes_command(&self, command: &[u8]) -> bool {
-        (**self).recognizes_command(command)
-    }
+    forward!(fn read(&self, query: &[u8], response: &mut Vec<u8>));
+    forward!(fn app_state(&self) -> Option<&dyn Any>);
+    forward!(fn run_query(&self, query: &[u8], time_ms: Option<u64>, response: &mut Vec<u8>) -> Result<(), MachineError>);
+    forward!(fn state_digest(&self) -> Option<StateDigest>);
+    forward!(fn image(&self) -> Image);
+    forward!(fn restores_concurrently(&self) -> bool);
+    forward!(fn check(&self, request: &[u8], kind: RequestKind) -> Option<RequestKind>);
+    forward!(fn is_version_gated(&self, command: &[u8]) -> bool);
+    forward!(fn required_protocol_version(&self, request: &[u8]) -> u8);
+    forward!(fn grows(&self, command: &[u8]) -> bool);
+    forward!(fn read_at_time(&self, query: &[u8], time_ms: u64, response: &mut Vec<u8>));
+    forward!(fn has_room_for(&self, command: &[u8], pending_bytes: usize) -> bool);
+    forward!(fn reclaim_ops(&self, time_ms: u64) -> u64);
+    forward!(fn next_timer_ms(&self) -> Option<u64>);
+    forward!(fn response_bytes_max(&self) -> usize);
+    forward!(fn expires_at_ms(&self, query: &[u8]) -> Option<u64>);
+    forward!(fn cache_key(&self, query: &[u8]) -> Option<CacheKey>);
+    forward!(fn invalidations(&self, command: &[u8], invalidations: &mut Invalidations));
+    forward!(fn stats(&self) -> Stats);
+    forward!(fn machine_id(&self) -> String);
+    forward!(fn recognizes_command(&self, command: &[u8]) -> bool);
 
     // Wrappers written for earlier releases forward only the old names.
-    fn answer_bytes_max(&self) -> usize {
-        self.response_bytes_max()
-    }
-
-    fn is_recent(&self, command: &[u8]) -> bool {
-        self.is_version_gated(command)
-    }
-
-    fn ends_ms(&self, query: &[u8]) -> Option<u64> {
-        self.expires_at_ms(query)
-    }
-
-    fn ground(&self, query: &[u8]) -> Option<CacheKey> {
-        self.cache_key(query)
-    }
-
-    fn changes(&self, command: &[u8], invalidations: &mut Invalidations) {
-        self.invalidations(command, invalidations);
-    }
+    forward!(fn answer_bytes_max(&self) -> usize = response_bytes_max);
+    forward!(fn is_recent(&self, command: &[u8]) -> bool = is_version_gated);
+    forward!(fn ends_ms(&self, query: &[u8]) -> Option<u64> = expires_at_ms);
+    forward!(fn ground(&self, query: &[u8]) -> Option<CacheKey> = cache_key);
+    forward!(fn changes(&self, command: &[u8], invalidations: &mut Invalidations) = invalidations);
 }
 
 /// A factory for state machines in their initial state.

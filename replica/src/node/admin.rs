@@ -1,5 +1,9 @@
 //! Operations on a running node.
 
+mod inspect;
+pub(super) mod probes;
+pub mod safe_to_stop;
+
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex};
@@ -7,16 +11,17 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::driver::leadership_transfer::TransferError;
-use super::probes::Probes;
-use super::process::Leaving;
-use super::safe_to_stop::{NotSafe, StopCheck};
-use super::settings::ReloadError;
-use super::thread::Command;
-use super::watchdog::Timers;
+use self::probes::Probes;
+use self::safe_to_stop::{NotSafe, StopCheck};
 use crate::backup::{BackupError, BackupSource};
 use crate::client::Call;
-use crate::client::queue::{Queue, lock};
+use crate::client::node_status::Leaving;
+use crate::client::queue::Queue;
+use crate::node::driver::leadership_transfer::TransferError;
+use crate::node::runtime::Command;
+use crate::node::runtime::watchdog::Timers;
+use crate::node::settings::ReloadError;
+use crate::util::lock;
 
 /// The pause between two rounds of [`Admin::prepare_stop`].
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);

@@ -16,25 +16,26 @@ mod pacing;
 mod path_mtu;
 mod persistence;
 mod read_cache;
-mod recovery;
 mod reload;
 mod run;
+mod sleep;
 #[cfg(feature = "simulation")]
 mod slow_machine;
 pub(super) mod standby;
 mod status;
-mod tick;
+mod tasks;
 mod timer;
+pub(super) mod watch;
 mod work;
 
-use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 use electrode::{Endpoint, WakePolicy};
 
+use self::addresses::Addresses;
 use self::diagnostics::Diagnostics;
 use self::events::Events;
 pub(super) use self::events::Hints;
@@ -43,34 +44,30 @@ use self::inbox::Inbox;
 pub use self::inbox::Observer;
 use self::local::Local;
 use self::pacing::SnapshotPacer;
-use self::persistence::{EventSink, MetadataWrites};
+use self::persistence::{EventSink, Persistence};
 use self::read_cache::ReadCache;
 use self::reload::Reloader;
-use self::tick::{FollowerLoad, until_next_poll};
+use self::sleep::SleepPlanner;
+use self::tasks::Tasks;
+pub(super) use self::tasks::{LocalState, Task};
 use self::timer::StepTimer;
-use self::work::{Host, Tasks, run_work, work_and_send};
-use super::local::LocalTransport;
+use self::work::{Host, run_work, work_and_send};
 use crate::client::calls::Calls;
-use crate::client::queue::lock;
-use crate::client::session;
+use crate::client::node_status::Leaving;
 use crate::core::plant::{Plant, Plants};
 use crate::core::{EventFields, Fatal, Replica};
 use crate::machine::StateMachine;
-use crate::machine::on_disk::Directories;
+use crate::node::local::LocalTransport;
 use crate::node::metrics::Monitor;
-use crate::node::process::Leaving;
 use crate::storage::encoder::{Encoder, ThreadEncoder};
-use crate::storage::{KernelLog, Storage, StorageError};
+use crate::storage::{Storage, StorageError};
+use crate::util::lock;
 
 #[doc(hidden)]
 pub use crate::compat::node_driver::*;
 
 /// The maximum number of datagrams received before the replica's actions are executed.
 const POLL_BUDGET: usize = 256;
-/// The longest sleep, which bounds the time to notice a signal.
-const SLEEP_MAX: Duration = Duration::from_millis(100);
-/// A follower is woken before its tick once 1/n of the kernel log is full.
-const LOG_WAKE_DIVISOR: u64 = 4;
 
 /// An error that stops a replica.
 #[derive(Debug, thiserror::Error)]
@@ -94,29 +91,16 @@ fn io_error(what: &'static str) -> impl FnOnce(std::io::Error) -> DriverError {
 pub struct Driver<M> {
     endpoint: Endpoint,
     replica: Replica<M>,
-    incarnation: u32,
     bugs: Plants,
     peers: ReplicaSet,
-    /// The members' addresses according to cluster.toml.
-    configured: Vec<SocketAddr>,
-    clients: Vec<session::Group>,
-    /// The current addresses as other hosts know them. Those of unresolved members are unspecified.
-    advertised: Vec<SocketAddr>,
-    /// Whether a later start may ask if the group has run before (D16). It would ask only the members in cluster.toml.
-    pub(super) joins: bool,
+    addresses: Addresses,
     pacer: SnapshotPacer,
-    log_slots: u64,
-    idle_polls: u32,
+    sleep: SleepPlanner,
     /// The number of [CPU yields](electrode::cpu_yield).
     cpu_yields: u64,
     /// Last ops of the rounds that were queued since the last send.
     broadcast: Vec<OpNumber>,
-    storage: Box<dyn Storage>,
-    saving: MetadataWrites,
-    /// The minimum log size between two snapshots, if their interval grows with the state.
-    snapshot_bytes_min: Option<u64>,
-    kernel_log: Option<KernelLog>,
-    pub(super) state_dirs: Option<Arc<Directories>>,
+    persistence: Persistence,
     encoder: Box<dyn Encoder>,
     pub(super) background: background::Background,
     inbox: Inbox,
@@ -144,32 +128,20 @@ impl<M: StateMachine> Driver<M> {
             endpoint.wake_on(fd)?;
         }
         replica.set_snapshot_staging(storage.snapshot_staging());
-        let config = replica.config();
-        let (me, incarnation) = (config.me, config.incarnation);
-        let bugs = config.plants;
         let mut inbox = Inbox::default();
-        inbox.events.replica = me.0;
+        inbox.events.replica = replica.config().me.0;
         inbox.path_mtu.suspect(replica.peers());
         Ok(Self {
-            configured: endpoint.members().to_vec(),
-            advertised: endpoint.members().to_vec(),
-            clients: Vec::new(),
-            joins: false,
+            addresses: Addresses::new(endpoint.members().to_vec()),
             pacer: SnapshotPacer::default(),
             endpoint,
-            incarnation,
-            bugs,
+            bugs: replica.config().plants,
             peers: replica.peers(),
-            log_slots: log_slots.into(),
+            sleep: SleepPlanner::new(log_slots),
             replica,
-            idle_polls: 0,
             cpu_yields: 0,
             broadcast: Vec::new(),
-            storage,
-            saving: MetadataWrites::default(),
-            snapshot_bytes_min: None,
-            kernel_log: None,
-            state_dirs: None,
+            persistence: Persistence::new(storage),
             encoder: Box::new(ThreadEncoder::default()),
             background: Default::default(),
             inbox,
@@ -197,7 +169,7 @@ impl<M: StateMachine> Driver<M> {
 
     /// Logs a warning.
     pub fn warn(&mut self, warning: &str) {
-        self.inbox.events.warn(EventFields::default(), warning);
+        self.inbox.events.warn(warning);
     }
 
     pub(crate) fn set_hints(&mut self, hints: Option<Hints>) {
@@ -243,9 +215,9 @@ impl<M: StateMachine> Driver<M> {
 
     /// Takes the inputs of a step. Returns the number of events, or `None` if the disk is still full.
     fn take_inputs(&mut self) -> Result<Option<usize>, DriverError> {
-        if self.saving.pending.is_some() {
+        if self.persistence.pending.is_some() {
             self.execute_actions()?;
-            if self.saving.pending.is_some() {
+            if self.persistence.pending.is_some() {
                 std::thread::sleep(Duration::from_nanos(self.replica.config().save_again_ns));
                 return Ok(None);
             }
@@ -297,7 +269,7 @@ impl<M: StateMachine> Driver<M> {
 
     /// Returns whether all of the replica's actions were executed. A full disk can block them.
     pub fn has_acted(&self) -> bool {
-        self.saving.pending.is_none()
+        self.persistence.pending.is_none()
     }
 
     /// Passes all of the replica's events and actions to `observer`.
@@ -342,7 +314,7 @@ impl<M: StateMachine> Driver<M> {
         if !self.replica.has_reads() && !self.replica.awaits_acks() {
             return;
         }
-        if self.read_cache.suspended.has_grown(self.endpoint.slept_ns()) {
+        if self.read_cache.suspended.update(self.endpoint.slept_ns()) {
             self.replica.lose_lease();
         }
         if self.replica.awaits_acks() {
@@ -372,10 +344,10 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn end_step(&mut self, events: usize) -> Option<(Duration, WakePolicy)> {
-        self.save_history_if_due();
-        self.storage.start_writing();
+        self.persistence.end_step(&self.replica, self.timer.start_ns);
         self.publish();
-        self.plan_sleep(events).filter(|_| !self.has_work())
+        let retry_at = self.inbox.local.as_ref().and_then(Local::deadline);
+        self.sleep.plan(&self.endpoint, &self.replica, events, retry_at).filter(|_| !self.has_work())
     }
 
     fn poll(&mut self) -> Result<usize, DriverError> {
@@ -391,12 +363,12 @@ impl<M: StateMachine> Driver<M> {
         if let Some((op, stream)) = self.encoder.take_stream() {
             self.replica.on_snapshot_stream(now, op, stream);
         }
-        self.poll_background(now);
+        self.background.poll(&mut self.replica, &mut self.inbox.events, now);
         let failure = self.encoder.failure().inspect(|_| self.replica.on_outgoing_snapshot_failed(now, None));
-        if let Some(reason) = failure
-            .or_else(|| self.storage.snapshot_failure().inspect(|_| self.replica.on_snapshot_failed(now)))
-        {
-            self.inbox.events.warn(EventFields::default(), &format!(
+        if let Some(reason) = failure.or_else(|| {
+            self.persistence.storage.snapshot_failure().inspect(|_| self.replica.on_snapshot_failed(now))
+        }) {
+            self.inbox.events.warn(&format!(
                 "cannot create a snapshot: {reason}; this replica cannot serve state transfers or compact \
                  its log on disk"
             ));
@@ -406,8 +378,8 @@ impl<M: StateMachine> Driver<M> {
 
     /// Passes the kernel's events, and at most `datagrams` datagrams, to the replica.
     fn take_events(&mut self, now: u64, datagrams: usize) -> Result<usize, DriverError> {
-        let Self { endpoint, replica, inbox, storage, .. } = self;
-        let mut sink = EventSink { replica, storage: &mut **storage, inbox, now, result: Ok(()) };
+        let Self { endpoint, replica, inbox, persistence, .. } = self;
+        let mut sink = EventSink { replica, storage: &mut *persistence.storage, inbox, now, result: Ok(()) };
         let polled = endpoint.elec_poll_message(datagrams, &mut |event| sink.dispatch(&event));
         sink.result?;
         while let Some(gap) = self.endpoint.take_later_gap() {
@@ -418,21 +390,8 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn poll_storage(&mut self, now: u64) -> Result<(), DriverError> {
-        if self.replica.config().durable {
-            let progress = self.storage.poll()?;
-            self.replica.on_durable(now, progress.durable);
-            self.replica.on_snapshot_stored(progress.snapshot);
-            self.state_dirs.iter().for_each(|dirs| dirs.on_checkpoint_stored(progress.snapshot.0));
-            self.update_snapshot_interval();
-            self.diagnostics.check_disk(
-                now,
-                progress.durable,
-                self.replica.is_storing(),
-                &mut self.inbox.events,
-            );
-        } else if let Some(dirs) = self.state_dirs.as_ref().filter(|_| self.replica.is_state_loaded()) {
-            // Until now, the files of an earlier run may have been the only copy of the state.
-            dirs.on_checkpoint_stored(self.replica.applied().0);
+        if let Some(durable) = self.persistence.poll(&mut self.replica, now)? {
+            self.diagnostics.check_disk(now, durable, self.replica.is_storing(), &mut self.inbox.events);
         }
         Ok(())
     }
@@ -458,7 +417,7 @@ impl<M: StateMachine> Driver<M> {
     /// Flushes the send queue, and resends to the peers that a broadcast missed (L7).
     fn send(&mut self) -> Result<(), DriverError> {
         self.endpoint.flush()?;
-        self.storage.start_writing();
+        self.persistence.storage.start_writing();
         self.timer.on_flush(&self.endpoint, &self.replica, !self.broadcast.is_empty());
         while let Some(op) = self.broadcast.pop() {
             let missed = self.endpoint.take_missed(op);
@@ -467,45 +426,6 @@ impl<M: StateMachine> Driver<M> {
             }
         }
         self.execute_actions()
-    }
-
-    fn plan_sleep(&mut self, events: usize) -> Option<(Duration, WakePolicy)> {
-        let now = self.endpoint.now_ns();
-        let until_deadline = self
-            .replica
-            .next_deadline()
-            .map_or(SLEEP_MAX, |at| Duration::from_nanos(at.saturating_sub(now)).min(SLEEP_MAX));
-        // L5: polls periodically, in case a wake-up is lost.
-        let until_deadline = if self.endpoint.rounds_in_flight() > 0 {
-            until_deadline.min(Duration::from_nanos(self.replica.config().resend_ns / 4))
-        } else {
-            until_deadline
-        };
-        self.idle_polls = if events > 0 { 0 } else { self.idle_polls.saturating_add(1) };
-        let config = self.replica.config();
-        let load = FollowerLoad {
-            empty_polls: self.idle_polls,
-            durable: config.durable && !self.endpoint.is_log_pinned(),
-            storing: self.replica.is_storing(),
-        };
-        let follows_log = !self.replica.is_leading() && self.endpoint.logs_in_kernel();
-        let (timeout, wake_policy) = if follows_log && load.polls_on_timer() && !self.replica.awaits_commit()
-        {
-            let until_poll = until_next_poll(
-                now,
-                config.me.index(),
-                config.member_count(),
-                self.endpoint.local_addr().port(),
-            );
-            let ops = self.replica.requested_ops().unwrap_or(u64::MAX).min(self.log_slots / LOG_WAKE_DIVISOR);
-            (until_deadline.min(until_poll), WakePolicy::Batch(ops))
-        } else {
-            (until_deadline, WakePolicy::Eager)
-        };
-        let retry_at = self.inbox.local.as_ref().and_then(Local::deadline);
-        let timeout =
-            retry_at.map_or(timeout, |at| timeout.min(at.saturating_duration_since(Instant::now())));
-        (!timeout.is_zero()).then_some((timeout, wake_policy))
     }
 }
 
@@ -517,7 +437,7 @@ fn step<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<Option<(Duration, W
     };
     work_and_send(host)?;
     let driver = host.driver();
-    if driver.kernel_log.is_some() {
+    if driver.persistence.has_pinned_log() {
         // Writes the log while the acks are in flight.
         driver.poll_storage(driver.endpoint.now_ns())?;
     }
@@ -558,7 +478,7 @@ fn send_to(
     }
     match endpoint.send_to_member(to, payload) {
         Err(error @ electrode::Error::TooLarge { .. }) => {
-            events.warn(EventFields::member(to), &error.to_string())
+            events.warn_about(EventFields::member(to), &error.to_string())
         }
         sent => sent?,
     }

@@ -2,50 +2,23 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
-use std::time::Duration;
 
 use electrode::Choice;
 
-use super::admin::Admin;
-use super::app_thread::forward_notices;
-use super::builder::Builder;
-use super::driver::{Hints, Notice, NoticeCallback};
-use super::local::LocalTransport;
-use super::metrics::Monitor;
-use super::names;
-use super::opening::{OpenError, Opened};
-use super::probes::Probes;
-use super::settings::{ReloadHook, SettingsSource};
-use super::status::{Status, StatusPublisher, Stopped, Watch};
-use super::thread::{self, Command};
-use super::watchdog::{Timers, Watchdog};
 use crate::app::api::Api;
-use crate::app::on_disk::{DiskApp, TypedDisk};
-use crate::app::{App, Typed};
-use crate::client::calls::Calls;
-use crate::client::queue::{join, lock};
+use crate::client::queue::join;
 use crate::client::{Call, Reason, Ticket, WriteError, Writer, requests, session};
-use crate::config::Durability;
-use crate::config::group::Group;
-use crate::machine::on_disk::{DiskStateMachine, Lifetime, MachineError, OnDisk};
-use crate::machine::{Factory, RequestKind, StateMachine, guarded};
+use crate::machine::RequestKind;
+use crate::node::admin::Admin;
+use crate::node::admin::probes::Probes;
+use crate::node::driver::watch::{Status, Stopped, Watch};
+use crate::node::local::LocalTransport;
+use crate::node::runtime::Command;
+use crate::util::lock;
 
-/// The options of a [`Builder`] that take effect after the replica is open.
-#[derive(Default)]
-pub(super) struct NodeOptions {
-    pub requests_max: Option<usize>,
-    pub timeout: Option<Duration>,
-    pub notices: Option<Box<NoticeCallback>>,
-    pub hints: Option<Hints>,
-    pub config_file: Option<PathBuf>,
-    pub on_reload: Option<Box<ReloadHook>>,
-    pub drop_privileges: bool,
-}
-
-/// A member of a group that replicates an [`App`] or a [`DiskApp`].
+/// A member of a group that replicates an [`App`](crate::App) or a [`DiskApp`](crate::DiskApp).
 ///
 /// The replica runs on its own thread, and this handle can be cloned and shared. Dropping the last handle
 /// stops the replica and detaches its eBPF programs. A node prints nothing and handles no signals. One
@@ -92,26 +65,6 @@ impl<A> fmt::Debug for Node<A> {
 impl<A> From<RawNode> for Node<A> {
     fn from(raw: RawNode) -> Self {
         Self { raw, app: PhantomData }
-    }
-}
-
-impl<A: App> Node<A> {
-    /// Returns a builder for member `id` of `group`.
-    pub fn builder(group: Group, id: u8) -> Builder<Self> {
-        let factory = Factory::new(|| Box::new(Typed(A::default())) as Box<dyn StateMachine>);
-        let launch = |opened, options, clients| RawNode::launch_boxed(factory, opened, options, clients);
-        Builder::with_launcher(group, id, Some(Box::new(launch)))
-    }
-}
-
-impl<A: DiskApp> Node<A> {
-    /// Returns a builder for a member whose state lives in files. [`RawNode::on_disk`] describes `open` and the durability modes.
-    pub fn on_disk(
-        group: Group,
-        id: u8,
-        open: impl Fn(&Path) -> Result<A, MachineError> + Send + Sync + 'static,
-    ) -> Builder<Self> {
-        RawNode::on_disk_as(group, id, move |dir| open(dir).map(TypedDisk::new))
     }
 }
 
@@ -232,7 +185,7 @@ impl<A> Node<A> {
     }
 }
 
-/// A member of a group that replicates a [`StateMachine`]. It is the byte-level counterpart of [`Node`]; see
+/// A member of a group that replicates a [`StateMachine`](crate::StateMachine). It is the byte-level counterpart of [`Node`]; see
 /// the trait for an example.
 #[derive(Clone, Debug)]
 pub struct RawNode(Arc<Inner>);
@@ -254,124 +207,14 @@ impl Drop for Inner {
 }
 
 impl RawNode {
-    /// Returns a builder for member `id` of `group`. `machine` creates a state machine in its initial state.
-    pub fn builder<M: StateMachine>(
-        group: Group,
-        id: u8,
-        machine: impl Fn() -> M + Send + Sync + 'static,
-    ) -> Builder<Self> {
-        let launch = |opened, options, clients| Self::launch(Factory::new(machine), opened, options, clients);
-        Builder::with_launcher(group, id, Some(Box::new(launch)))
-    }
-
-    /// Returns a builder for a member whose state lives in files. `open` gets a subdirectory of the [data directory](Builder::data_dir),
-    /// which is empty at first. It is called at the start, and after each [restore](DiskStateMachine::restore).
-    ///
-    /// With durability `disk`, a restart continues from those files. With `memory`, it fetches the state and then deletes them. Durability
-    /// `process` is refused, because a power cut could remove ops from all logs that remain in the files.
-    pub fn on_disk<M: DiskStateMachine>(
-        group: Group,
-        id: u8,
-        open: impl Fn(&Path) -> Result<M, MachineError> + Send + Sync + 'static,
-    ) -> Builder<Self> {
-        Self::on_disk_as(group, id, open)
-    }
-
-    fn on_disk_as<N, M: DiskStateMachine>(
-        group: Group,
-        id: u8,
-        open: impl Fn(&Path) -> Result<M, MachineError> + Send + Sync + 'static,
-    ) -> Builder<N> {
-        let launch = |opened: Opened, options, clients| {
-            let dir = opened.data_dir.clone().ok_or(OpenError::OnDiskSettings)?;
-            let is_durable = opened.group.durability == Durability::Disk;
-            let factory = OnDisk::factory(
-                dir,
-                if is_durable { Lifetime::Durable } else { Lifetime::UntilReplaced },
-                open,
-            );
-            Self::launch_boxed(Factory::new(move || Box::new(factory.make()) as _), opened, options, clients)
-        };
-        Builder { is_on_disk: true, ..Builder::with_launcher(group, id, Some(Box::new(launch))) }
-    }
-
-    /// Not generic, so that all applications share one copy of the replica. A debug build compiles it once, with this crate. Other
-    /// builds compile it only where it is used.
-    #[cfg_attr(debug_assertions, inline(never))]
-    #[cfg_attr(not(debug_assertions), inline)]
-    fn launch_boxed(
-        factory: Factory<Box<dyn StateMachine>>,
-        opened: Opened,
-        options: NodeOptions,
-        clients: session::Group,
-    ) -> Result<Self, OpenError> {
-        Self::launch(factory, opened, options, clients)
-    }
-
-    fn launch<M: StateMachine>(
-        factory: Factory<M>,
-        opened: Opened,
-        options: NodeOptions,
-        clients: session::Group,
-    ) -> Result<Self, OpenError> {
-        let (group, id, choice) = (opened.group.clone(), opened.id, opened.choice().clone());
-        let mut warnings = opened.warnings().to_vec();
-        if let Some(Err(error)) = opened.data_dir.as_deref().map(|dir| names::remember(&group, dir)) {
-            warnings.push(format!("cannot save the resolved member addresses: {error}"));
-        }
-        if opened.data_dir.is_some() {
-            warnings.extend(group.durability_warning().map(String::from));
-        }
-        // Logged now, because a repair of the data directory may explain a failure below.
-        warnings.iter().for_each(|warning| tracing::warn!(replica = id.0, "{warning}"));
-        tracing::info!("replica {id} on {}: {choice}", opened.endpoint().local_addr());
-        opened.keys().into_iter().for_each(|keys| tracing::info!("keys: {}", keys.summary()));
-        if options.drop_privileges {
-            electrode::privileges::drop_all()?;
-        }
-        let (mut notify, mut notice_thread) = (None, None);
-        if let Some(mut notices) = options.notices {
-            warnings.iter().for_each(|warning| _ = guarded(|| notices(Notice::Warning(warning))));
-            (notify, notice_thread) = Some(forward_notices(notices).map_err(OpenError::Thread)?).unzip();
-        }
-        let mut driver = guarded(|| opened.into_driver(factory)).map_err(OpenError::Panicked)??;
-        driver.set_hints(options.hints);
-        notify.clone().into_iter().for_each(|notify| driver.set_notice_callback(notify));
-
-        // The endpoint authenticates the packets of the node's own sessions, so they do without the client key.
-        let own = session::Group::new(&group)
-            .reading_at(group.follower_reads.then_some(id.index()))
-            .with_timeout(options.timeout.unwrap_or(clients.timeout()));
-        // By default, the requests of all members together fit into the leader's window.
-        let requests_max = options.requests_max.unwrap_or(group.window_ops() as usize / group.replicas.len());
-        let (publisher, status, watch) = StatusPublisher::new(id.0);
-        let local = driver.open_local(requests_max, Duration::from_micros(group.timeouts.busy_poll_us))?;
-        let (mut calls, timers) =
-            (Calls::new(own.clone(), id.index(), requests_max), Arc::new(Timers::new(own.timeout())));
-        calls.in_process = Some(id.index());
-        (local.calls, local.status) = (Some(Arc::new(Mutex::new(calls))), Some(publisher));
-        let watchdog =
-            Watchdog::new(id.0, local, Arc::clone(&timers), notify.map(|notify| Box::new(notify) as _));
-        let (queue, transport) = (Arc::clone(&local.consumer.queue), local.transport.clone());
-        driver.register_clients(own);
-        driver.register_clients(clients.clone());
-        // The clients now know the address that this member is bound to.
-        let clients = clients.with_local_member(id.index());
-
-        let (monitor, (commands, received)) = (Monitor::default(), mpsc::channel());
-        let probes = Probes::new(monitor.clone(), clients.clone(), id.index()).map_err(OpenError::Thread)?;
-        let admin = Admin { commands, queue, probes, timers, leaving: Arc::default() };
-        driver.set_monitor(monitor);
-        driver.set_leaving(Arc::clone(&admin.leaving));
-        driver.set_settings_source(SettingsSource::with_path(options.config_file, group));
-        driver.reloader.hook = options.on_reload.map(|hook| Arc::new(Mutex::new(hook)));
-
-        let thread = std::thread::Builder::new().name(format!("standby-{id}"));
-        let thread = thread
-            .spawn(move || thread::run(driver, received, &status, watchdog, notice_thread))
-            .map_err(OpenError::Thread)?;
-        let thread = Mutex::new(Some(thread));
-        Ok(Self(Arc::new(Inner { admin, watch, choice, local: (transport, clients), thread })))
+    pub(super) fn new(
+        admin: Admin,
+        watch: Watch,
+        choice: Choice,
+        local: (LocalTransport, session::Group),
+        thread: JoinHandle<()>,
+    ) -> Self {
+        Self(Arc::new(Inner { admin, watch, choice, local, thread: Mutex::new(Some(thread)) }))
     }
 
     /// Replicates a command and returns its response. It is applied exactly once, across retransmissions and
@@ -513,5 +356,78 @@ impl RawNode {
     #[doc(hidden)]
     pub fn local_transport(&self) -> (LocalTransport, session::Group) {
         self.0.local.clone()
+    }
+}
+
+/// Local reads without encoding. The closures run between commands, on the thread that applies them, so they must not wait for this node.
+impl<A: Api> Node<A> {
+    /// Calls `read` with this member's state, which may be stale.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::read_local`]. The reason is [`Reason::Refused`] if `read` panics.
+    pub fn inspect<T: Send + 'static>(&self, read: impl FnOnce(&A) -> T + Send + 'static) -> Call<T, Reason> {
+        self.admin().inspect(read)
+    }
+
+    /// Calls `check` with this member's state, now and after changes, until it returns a value.
+    ///
+    /// `check` may skip states, because it runs once for all commands that are applied together. After a restart, it first runs when
+    /// the state is loaded. There is no timeout: drop the call to stop waiting.
+    ///
+    /// # Errors
+    ///
+    /// [`Reason::Stopped`] if the node stops, and [`Reason::Refused`] if `check` panics.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use electrode_replica::{App, Node, Reason};
+    /// # async fn example<Queue: App + AsRef<[String]>>(node: Node<Queue>) -> Result<(), Reason> {
+    /// let job = node.wait_until(|queue| queue.as_ref().first().cloned()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "long poll", alias = "subscribe")]
+    pub fn wait_until<T: Send + 'static>(
+        &self,
+        check: impl FnMut(&A) -> Option<T> + Send + 'static,
+    ) -> Call<T, Reason> {
+        self.admin().wait_until(check)
+    }
+
+    /// Waits until this member has applied `op`, and returns its last applied op. Later local reads include `op`.
+    /// There is no timeout: drop the call to stop waiting.
+    ///
+    /// # Errors
+    ///
+    /// [`Reason::Stopped`] if the node stops.
+    #[doc(alias = "read your writes")]
+    pub fn wait_applied(&self, op: u64) -> Call<u64, Reason> {
+        self.admin().wait_applied(op)
+    }
+}
+
+/// Local reads without encoding. They fail with [`Reason::Refused`] unless `M` is the type of the node's state machine.
+impl RawNode {
+    /// See [`Node::inspect`].
+    pub fn inspect<M: 'static, T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&M) -> T + Send + 'static,
+    ) -> Call<T, Reason> {
+        self.admin().inspect(read)
+    }
+
+    /// See [`Node::wait_until`].
+    pub fn wait_until<M: 'static, T: Send + 'static>(
+        &self,
+        check: impl FnMut(&M) -> Option<T> + Send + 'static,
+    ) -> Call<T, Reason> {
+        self.admin().wait_until(check)
+    }
+
+    /// See [`Node::wait_applied`].
+    pub fn wait_applied(&self, op: u64) -> Call<u64, Reason> {
+        self.admin().wait_applied(op)
     }
 }

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use electrode::Endpoint;
 
-use super::settings::ReloadError;
 use crate::client::session::Group;
 use crate::config::key_file::{KeyFile, KeyFileError, KeyIds};
+use crate::node::settings::ReloadError;
 
 /// A replica's key file, and the keys in use.
 #[derive(Debug)]

@@ -14,7 +14,8 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::client::packets::Packets;
-use crate::client::queue::{Queue, lock};
+use crate::client::queue::Queue;
+use crate::util::lock;
 
 /// The queue's size limit, enough for the largest windows of a thousand clients.
 const BYTES_MAX: usize = 64 << 20;

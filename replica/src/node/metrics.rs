@@ -1,13 +1,16 @@
 //! On-demand metrics for a member's own process. They cost nothing until they are requested.
 
+mod openmetrics;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use super::process::NodeStatus;
+use crate::client::node_status::NodeStatus;
 use crate::core::MachineLoad;
 use crate::core::reply_counters::ReplyCounters;
 use crate::core::stages::Stages;
+use crate::util::lock;
 
 #[doc(hidden)]
 pub use crate::compat::node_metrics::*;
@@ -50,7 +53,7 @@ pub struct Monitor(Arc<Shared>);
 impl Monitor {
     /// Returns the current metrics, or `None` if the driver hangs or has stopped.
     pub fn sample(&self, timeout: Duration) -> Option<Metrics> {
-        let mut latest = self.0.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = lock(&self.0.latest);
         *latest = None;
         self.0.requested.store(true, Ordering::Release);
         let waited = self.0.published.wait_timeout_while(latest, timeout, |latest| latest.is_none());
@@ -63,7 +66,7 @@ impl Monitor {
     }
 
     pub(super) fn publish(&self, metrics: Metrics) {
-        *self.0.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some(metrics);
+        *lock(&self.0.latest) = Some(metrics);
         self.0.published.notify_all();
     }
 }

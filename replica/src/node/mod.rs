@@ -1,40 +1,42 @@
 //! A running member: the protocol core with its endpoint, storage and threads.
+//!
+//! Each component imports only those below it:
+//!
+//! | component | responsibility |
+//! |---|---|
+//! | `builder` | collects the options, and assembles a node |
+//! | `handle` | [`Node`] and [`RawNode`] |
+//! | `startup` | decides the start mode, opens the directory and the endpoint, and creates the driver |
+//! | `admin` | operations and probes, which reach the runtime through commands |
+//! | `runtime` | the node's threads: commands, timeouts and shutdown |
+//! | `driver` | the event loop around the core |
+//! | the other modules | the driver's inputs and outputs, such as settings, keys and metrics |
 
 mod addresses;
 mod admin;
 mod app_thread;
 mod builder;
-mod census;
 pub mod driver;
 mod handle;
-mod inspect;
 pub(crate) mod key_source;
 pub mod local;
-mod memory;
 pub mod metrics;
 pub mod names;
-pub mod opening;
-mod openmetrics;
-mod probes;
-pub mod safe_to_stop;
+mod runtime;
 pub mod settings;
-mod snapshot_probe;
-mod startup;
-mod status;
-mod thread;
-mod watchdog;
+pub(crate) mod startup;
 
 pub use crate::client::{node_status as process, status_client};
 pub use crate::config::group::Group;
-pub use admin::Admin;
+pub use admin::probes::{Health, Probes};
+pub use admin::safe_to_stop::NotSafe;
+pub use admin::{Admin, safe_to_stop};
 pub use builder::Builder;
 pub use driver::leadership_transfer::TransferError;
+pub use driver::watch::{Role, Status, Stopped, Watch};
 pub use handle::{Node, RawNode};
-pub use probes::{Health, Probes};
-pub use safe_to_stop::NotSafe;
 pub use settings::ReloadError;
 pub use startup::{StartMode, Startup};
-pub use status::{Role, Status, Stopped, Watch};
 
 #[doc(hidden)]
 pub use crate::compat::node::*;

@@ -10,9 +10,9 @@ use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use crate::client::queue::lock;
 use crate::config::group::Group;
 use crate::config::{ConfigError, hosts};
+use crate::util::lock;
 
 /// The file in the data directory that caches the resolved addresses.
 const FILE: &str = "hosts.json";
@@ -131,10 +131,10 @@ impl NameCache {
         Self { shared: Arc::new(shared), wake: OnceLock::new() }
     }
 
-    /// Resolves the group's names on this thread, falling back on `earlier`, then on the addresses of the last start.
-    pub fn resolve(group: &Group, data_dir: Option<&Path>, earlier: &HostAddresses) -> Self {
+    /// Resolves the group's names on this thread, falling back on `fallback`, then on the addresses of the last start.
+    pub fn resolve(group: &Group, data_dir: Option<&Path>, fallback: &HostAddresses) -> Self {
         let (names, mut last) = (Self::new(group), read_cached(data_dir));
-        last.extend(earlier.clone());
+        last.extend(fallback.clone());
         for (host, resolution) in lock(&names.shared.resolutions).iter_mut() {
             *resolution = last.remove(host).map_or(Resolution::Pending, Resolution::Stale);
         }

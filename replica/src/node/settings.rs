@@ -10,10 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use electrode::types::ReplicaId;
 
-use super::names::NameCache;
 use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
 use crate::config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts, timeout_fields};
+use crate::core::ReplicaConfig;
+use crate::node::names::NameCache;
 
 /// Applies the members' addresses, and describes the changes.
 type SetAddresses<'a> = dyn FnMut(Vec<SocketAddr>) -> electrode::Result<Vec<String>> + 'a;
@@ -266,6 +267,21 @@ fn changed_timeouts(old: &Timeouts, new: &Timeouts) -> Vec<String> {
     };
     let [old, new] = [old, new].map(timeout_fields).map(BTreeSet::from);
     new.difference(&old).copied().map(describe).collect()
+}
+
+/// Applies the settings that a reload can change.
+pub(super) fn apply_timing(replica: &mut ReplicaConfig, group: &ClusterConfig) {
+    const MS: u64 = 1_000_000;
+    let timeouts = &group.timeouts;
+    replica.batching = group.batching;
+    replica.commit_notice_delay_ns = timeouts.commit_notice_delay_ms * MS;
+    replica.heartbeat_ns = timeouts.heartbeat_interval_ms * MS;
+    replica.leader_timeout_ns = timeouts.leader_timeout_ms * MS;
+    replica.step_down_ns = 2 * timeouts.leader_timeout_ms * MS;
+    replica.view_change_timeout_ns = timeouts.leader_timeout_ms * MS;
+    replica.formation_timeout_ns = (10 * timeouts.leader_timeout_ms).max(3000) * MS;
+    replica.resend_ns = timeouts.resend_timeout_ms * MS;
+    replica.resend_max_ns = replica.resend_max_ns.max(replica.resend_ns);
 }
 
 #[cfg(test)]

@@ -1,5 +1,9 @@
 //! [`Startup`], which waits for DNS and, if the data directory is empty, asks the other members whether the group exists.
 
+mod census;
+mod memory;
+pub(crate) mod open;
+
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::PathBuf;
@@ -8,14 +12,14 @@ use std::time::Instant;
 
 use electrode::types::ReplicaId;
 
-use super::census::CensusDriver;
-use super::key_source::KeySource;
-use super::names::{NameCache, RETRY_INTERVAL};
-use super::opening::{OpenError, replica_config};
+use self::census::CensusDriver;
+use self::open::{OpenError, replica_config};
 use crate::client::session;
 use crate::config::group::Group;
 use crate::config::{ConfigError, Durability, hosts};
 use crate::core::identity::Finding;
+use crate::node::key_source::KeySource;
+use crate::node::names::{HostAddresses, NameCache, RETRY_INTERVAL};
 use crate::storage::{STATE_FILE, StorageError};
 
 /// How a member treats its data directory. Pass it to [`Builder::start_mode`](crate::Builder::start_mode).
@@ -58,7 +62,7 @@ pub struct Startup {
     data_dir: Option<PathBuf>,
     durability: Option<Durability>,
     joins: bool,
-    fallback: super::names::HostAddresses,
+    fallback: HostAddresses,
     /// The running query of the other members, with the bound address and the configuration hash for which it is valid.
     census: Option<((SocketAddr, u64), CensusDriver)>,
 }

@@ -37,8 +37,13 @@ impl<M: StateMachine> Driver<M> {
     pub(super) fn execute_actions(&mut self) -> Result<(), DriverError> {
         loop {
             // A pending metadata write blocks all later actions.
-            if let Some(action) = self.saving.pending.take()
-                && !self.save(action)?
+            if let Some(action) = self.persistence.pending.take()
+                && !self.persistence.save(
+                    action,
+                    &mut self.endpoint,
+                    &mut self.replica,
+                    &mut self.inbox.events,
+                )?
             {
                 return Ok(());
             }
@@ -88,7 +93,7 @@ impl<M: StateMachine> Driver<M> {
                 Action::OpenGate { role, view, leader, last_op, .. } => {
                     if self.endpoint.is_log_pinned() {
                         // Once the gate is open, the kernel's acks cover the whole log, so it must be written first.
-                        self.storage.poll()?;
+                        self.persistence.storage.poll()?;
                     }
                     if self.bugs.has(Plant::A4) {
                         self.endpoint.gate().freeze(&mut |_| {})?;
@@ -106,15 +111,15 @@ impl<M: StateMachine> Driver<M> {
                     self.freeze()?;
                 }
                 Action::SaveState { .. } | Action::SavePast(_) | Action::SaveMember { .. } => {
-                    self.saving.pending = Some(action);
+                    self.persistence.pending = Some(action);
                 }
-                Action::LogAppend(entry) => self.storage.enqueue(&entry)?,
+                Action::LogAppend(entry) => self.persistence.storage.enqueue(&entry)?,
                 Action::InstallLog { view, keep, snapshot, entries } => {
                     // A log must not be found without the record of how its view started (D17).
-                    self.save_history(true);
-                    self.storage.install(view, keep, snapshot, &entries)?;
+                    self.persistence.save_history(&self.replica, self.timer.start_ns, true);
+                    self.persistence.storage.install(view, keep, snapshot, &entries)?;
                 }
-                Action::StoreSnapshot { op, bytes } => self.storage.snapshot(op, bytes)?,
+                Action::StoreSnapshot { op, bytes } => self.persistence.storage.snapshot(op, bytes)?,
                 // With a pinned log, the endpoint acknowledges when it logs.
                 Action::Acknowledge { op } if !self.endpoint.is_log_pinned() => {
                     self.endpoint.acknowledge(op)?
@@ -125,7 +130,7 @@ impl<M: StateMachine> Driver<M> {
                         .supervise(&mut snapshot.image, snapshot.is_streamed.then_some(snapshot.op));
                     if snapshot.is_streamed {
                         self.encoder.write(snapshot);
-                    } else if let Some(snapshot) = self.storage.write_snapshot(snapshot)? {
+                    } else if let Some(snapshot) = self.persistence.storage.write_snapshot(snapshot)? {
                         self.encoder.encode(snapshot);
                     }
                 }
@@ -154,8 +159,8 @@ impl<M: StateMachine> Driver<M> {
 
     pub(super) fn freeze_gate(&mut self) -> Result<(), DriverError> {
         let now = self.endpoint.now_ns();
-        let Self { endpoint, replica, inbox, storage, .. } = self;
-        let mut sink = EventSink { replica, storage: &mut **storage, inbox, now, result: Ok(()) };
+        let Self { endpoint, replica, inbox, persistence, .. } = self;
+        let mut sink = EventSink { replica, storage: &mut *persistence.storage, inbox, now, result: Ok(()) };
         let frozen = endpoint.gate().freeze(&mut |event| sink.dispatch(&event));
         sink.result?;
         frozen?;

@@ -2,77 +2,62 @@
 
 use std::net::SocketAddr;
 
+use electrode::Endpoint;
 use electrode::types::ReplicaId;
 
+use super::events::Events;
 use super::{Driver, Remedy};
-use crate::core::{ChangeProgress, EventFields};
+use crate::client::session;
+use crate::core::{ChangeProgress, Replica};
 use crate::machine::StateMachine;
 use crate::node::addresses;
 
-impl<M: StateMachine> Driver<M> {
-    /// Sets the configured addresses, from which those of the endpoint were derived.
-    pub(in crate::node) fn advertise(&mut self, members: Vec<SocketAddr>) {
-        (self.configured, self.advertised) = (members.clone(), members);
+#[derive(Default)]
+pub(super) struct Addresses {
+    /// The addresses according to cluster.toml.
+    configured: Vec<SocketAddr>,
+    /// The current addresses as other hosts know them. Those of unresolved members are unspecified.
+    advertised: Vec<SocketAddr>,
+    /// Whether a later start may ask if the group has run before (D16). It would ask only the members in cluster.toml.
+    joins: bool,
+    /// The clients in this process, which follow address changes.
+    clients: Vec<session::Group>,
+}
+
+impl Addresses {
+    pub fn new(members: Vec<SocketAddr>) -> Self {
+        Self { configured: members.clone(), advertised: members, ..Self::default() }
     }
 
-    /// See [`Replica::change_address`](crate::core::Replica::change_address).
-    pub fn change_address(&mut self, member: ReplicaId, to: SocketAddr, dry_run: bool) -> ChangeProgress {
-        self.count_acks();
-        let Self { endpoint, replica, advertised, .. } = self;
-        // Older releases cannot follow an unspecified address in the log, so placeholders stay. A resolved name overrides them.
-        let (now, me, mut members) =
-            (endpoint.now_ns(), replica.config().me.index(), endpoint.members().to_vec());
-        members[me] = advertised[me];
-        // Members with lower indexes that are only in cluster.toml are logged first, because the list must have no gaps.
-        let mut lower =
-            (replica.config().members..member.index().min(members.len())).map(|id| ReplicaId(id as u8));
-        let unlogged = lower.find(|other| !dry_run && replica.addresses().get(*other).is_none());
-        let (member, to) = unlogged.map_or((member, to), |other| (other, members[other.index()]));
-        replica.change_address(now, member, members.get(member.index()).copied(), to, dry_run)
+    pub fn advertised(&self) -> &[SocketAddr] {
+        &self.advertised
     }
 
-    /// Applies the address changes in the log.
-    pub(super) fn apply_logged_addresses(&mut self) {
-        self.update_peers();
-        match self.set_addresses(self.configured.clone()) {
-            Ok(moved) if moved.is_empty() => {}
-            Ok(moved) => self.inbox.events.info(
-                EventFields::default(),
-                &format!("member addresses updated from the log: {}", moved.join(", ")),
-            ),
-            Err(error) => self.inbox.events.warn_with_hint(
-                EventFields::default(),
-                Remedy::UpdateConfig,
-                &format!(
-                    "cluster.toml conflicts with the known member addresses: {error}. If members are \
-                 unreachable, update the file"
-                ),
-            ),
-        }
-    }
-
-    /// Applies the addresses from cluster.toml to the endpoint, the replica and the local clients, and
-    /// describes the changes. An error changes nothing.
-    pub fn set_addresses(&mut self, configured: Vec<SocketAddr>) -> electrode::Result<Vec<String>> {
-        let (me, before) = (self.replica.config().me.index(), self.advertised.clone());
-        let mut members = self.replica.addresses().resolve(&configured);
+    fn update(
+        &mut self,
+        configured: Vec<SocketAddr>,
+        endpoint: &mut Endpoint,
+        replica: &mut Replica<impl StateMachine>,
+        events: &mut Events,
+    ) -> electrode::Result<Vec<String>> {
+        let (me, before) = (replica.config().me.index(), self.advertised.clone());
+        let mut members = replica.addresses().resolve(&configured);
         let own = std::mem::replace(&mut members[me], before[me]);
-        addresses::drop_reassigned(&mut members, &configured, self.replica.addresses());
-        let bound = self.endpoint.members()[me];
+        addresses::drop_reassigned(&mut members, &configured, replica.addresses());
+        let bound = endpoint.members()[me];
         let mut targets = addresses::for_endpoint(&members, me, bound);
         // The log keeps the address of a removed member, which DNS may since have given to another.
         for removed in
-            self.replica.addresses().removed().iter().map(ReplicaId::index).filter(|removed| *removed != me)
+            replica.addresses().removed().iter().map(ReplicaId::index).filter(|removed| *removed != me)
         {
             if members.iter().filter(|address| Some(*address) == members.get(removed)).count() > 1 {
                 targets[removed] = electrode::config::placeholder(bound, removed);
             }
         }
-        self.endpoint.move_members(&targets)?;
+        endpoint.move_members(&targets)?;
         self.advertised.clone_from(&members);
         if own != before[me] {
-            self.inbox.events.warn_with_hint(
-                EventFields::default(),
+            events.warn_with_hint(
                 Remedy::MoveMember,
                 &format!(
                     "the last recorded address of this replica is {own}. If it finds no leader, start it \
@@ -88,16 +73,15 @@ impl<M: StateMachine> Driver<M> {
                 configured.len(),
                 members.len()
             );
-            self.inbox.events.warn_with_hint(EventFields::default(), Remedy::UpdateConfig, &text);
+            events.warn_with_hint(Remedy::UpdateConfig, &text);
         }
         self.configured = configured;
         for _ in before.len()..members.len() {
-            self.replica.add_member(self.endpoint.now_ns());
+            replica.add_member(endpoint.now_ns());
         }
-        self.update_peers();
         self.clients
             .iter()
-            .for_each(|clients| clients.update_addresses(self.endpoint.members(), self.replica.addresses()));
+            .for_each(|clients| clients.update_addresses(endpoint.members(), replica.addresses()));
         let moved =
             members.iter().enumerate().filter(|(member, current)| before.get(*member) != Some(current));
         let describe = |(member, current): (usize, &SocketAddr)| match current.ip().is_unspecified() {
@@ -105,6 +89,55 @@ impl<M: StateMachine> Driver<M> {
             false => format!("replica {member} is at {current}"),
         };
         Ok(moved.map(describe).collect())
+    }
+}
+
+impl<M: StateMachine> Driver<M> {
+    /// Sets the configured addresses of a new driver, from which those of its endpoint were derived.
+    pub(in crate::node) fn advertise(&mut self, members: Vec<SocketAddr>, joins: bool) {
+        self.addresses = Addresses { joins, ..Addresses::new(members) };
+    }
+
+    /// Applies the addresses from cluster.toml to the endpoint, the replica and the local clients, and
+    /// describes the changes. An error changes nothing.
+    pub fn set_addresses(&mut self, configured: Vec<SocketAddr>) -> electrode::Result<Vec<String>> {
+        let Self { addresses, endpoint, replica, inbox, .. } = self;
+        addresses.update(configured, endpoint, replica, &mut inbox.events).inspect(|_| self.update_peers())
+    }
+
+    /// See [`Replica::change_address`].
+    pub fn change_address(&mut self, member: ReplicaId, to: SocketAddr, dry_run: bool) -> ChangeProgress {
+        self.count_acks();
+        let Self { endpoint, replica, addresses, .. } = self;
+        // Older releases cannot follow an unspecified address in the log, so placeholders stay. A resolved name overrides them.
+        let (now, me, mut members) =
+            (endpoint.now_ns(), replica.config().me.index(), endpoint.members().to_vec());
+        members[me] = addresses.advertised[me];
+        // Members with lower indexes that are only in cluster.toml are logged first, because the list must have no gaps.
+        let mut lower =
+            (replica.config().members..member.index().min(members.len())).map(|id| ReplicaId(id as u8));
+        let unlogged = lower.find(|other| !dry_run && replica.addresses().get(*other).is_none());
+        let (member, to) = unlogged.map_or((member, to), |other| (other, members[other.index()]));
+        replica.change_address(now, member, members.get(member.index()).copied(), to, dry_run)
+    }
+
+    /// Applies the address changes in the log.
+    pub(super) fn apply_logged_addresses(&mut self) {
+        self.update_peers();
+        match self.set_addresses(self.addresses.configured.clone()) {
+            Ok(moved) if moved.is_empty() => {}
+            Ok(moved) => self
+                .inbox
+                .events
+                .info(&format!("member addresses updated from the log: {}", moved.join(", "))),
+            Err(error) => self.inbox.events.warn_with_hint(
+                Remedy::UpdateConfig,
+                &format!(
+                    "cluster.toml conflicts with the known member addresses: {error}. If members are \
+                 unreachable, update the file"
+                ),
+            ),
+        }
     }
 
     fn update_peers(&mut self) {
@@ -115,8 +148,8 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Keeps the addresses of `clients`, and of its clones, up to date.
-    pub fn register_clients(&mut self, clients: crate::client::session::Group) {
+    pub fn register_clients(&mut self, clients: session::Group) {
         clients.update_addresses(self.endpoint.members(), self.replica.addresses());
-        self.clients.push(clients);
+        self.addresses.clients.push(clients);
     }
 }

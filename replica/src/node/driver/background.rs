@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 use electrode::types::OpNumber;
 
 use super::Driver;
-use crate::core::{EventFields, PinnedState, hang_timeout_ns};
+use super::events::Events;
+use crate::core::{PinnedState, Replica, hang_timeout_ns};
 use crate::machine::{Image, StateMachine, guarded};
 use crate::platform::lower_thread_priority;
 use crate::wire::peer::StateReport;
@@ -116,31 +117,30 @@ impl Background {
         }
         self.images.push(Entry { progress, outgoing_op, steps: 0, checked_at: 0, stalls: 0 });
     }
-}
 
-impl<M: StateMachine> Driver<M> {
     #[inline]
-    pub(super) fn poll_background(&mut self, now: u64) {
-        if let Some(failure) = self.replica.take_failure() {
-            self.warn(&failure);
+    pub(super) fn poll(&mut self, replica: &mut Replica<impl StateMachine>, events: &mut Events, now: u64) {
+        if let Some(failure) = replica.take_failure() {
+            events.warn(&failure);
         }
-        if let Some(thread) = self.background.hashing.take_if(|thread| thread.is_finished()) {
-            let (report, time) = thread.join().expect("it catches panics");
-            self.finish_hashing(now, report, time);
+        if let Some(thread) = self.hashing.take_if(|thread| thread.is_finished()) {
+            let (report, time) = thread.join().expect("the thread catches panics");
+            finish_hashing(replica, events, now, report, time);
         }
-        if self.background.hashing.is_none()
-            && let Some(pinned) = self.replica.take_pinned_state()
+        if self.hashing.is_none()
+            && let Some(pinned) = replica.take_pinned_state()
+            && let Err(error) = self.start_hashing(pinned)
         {
-            self.start_hashing(now, pinned);
+            finish_hashing(replica, events, now, Err(error.to_string()), Duration::ZERO);
         }
-        if !self.background.images.is_empty() {
-            self.check_progress(now);
+        if !self.images.is_empty() {
+            self.check_progress(replica, events, now);
         }
     }
 
     #[cold]
-    fn start_hashing(&mut self, now: u64, PinnedState { op, history, mut digest, .. }: PinnedState) {
-        self.background.supervise(&mut digest.0, None);
+    fn start_hashing(&mut self, PinnedState { op, history, mut digest, .. }: PinnedState) -> io::Result<()> {
+        self.supervise(&mut digest.0, None);
         let hash = move || {
             lower_thread_priority();
             let (start, version) = (Instant::now(), digest.0.version);
@@ -151,26 +151,15 @@ impl<M: StateMachine> Driver<M> {
                 start.elapsed(),
             )
         };
-        match thread::Builder::new()
-            .name("state-digest".into())
-            .stack_size(crate::machine::STACK_BYTES)
-            .spawn(hash)
-        {
-            Ok(thread) => self.background.hashing = Some(thread),
-            Err(error) => self.finish_hashing(now, Err(error.to_string()), Duration::ZERO),
-        }
+        let thread =
+            thread::Builder::new().name("state-digest".into()).stack_size(crate::machine::STACK_BYTES);
+        self.hashing = Some(thread.spawn(hash)?);
+        Ok(())
     }
 
-    #[cold]
-    fn finish_hashing(&mut self, now: u64, report: Result<StateReport, String>, time: Duration) {
-        let report =
-            report.inspect_err(|cause| self.warn(&format!("cannot check the state for divergence: {cause}")));
-        self.replica.on_state_hashed(now, report.ok(), time.as_nanos() as u64);
-    }
-
-    fn check_progress(&mut self, now: u64) {
-        let (Background { images, abandoned_snapshots, .. }, timeout) =
-            (&mut self.background, hang_timeout_ns(self.replica.config()));
+    fn check_progress(&mut self, replica: &mut Replica<impl StateMachine>, events: &mut Events, now: u64) {
+        let Self { images, abandoned_snapshots, .. } = self;
+        let timeout = hang_timeout_ns(replica.config());
         images.retain_mut(Entry::is_in_use);
         for entry in images.iter_mut().filter(|entry| now.saturating_sub(entry.checked_at) >= timeout) {
             let steps = entry.progress.steps.load(Relaxed);
@@ -182,22 +171,21 @@ impl<M: StateMachine> Driver<M> {
                     "a snapshot or digest has made no progress in the application for over {} ms",
                     timeout / 1_000_000
                 );
-                self.inbox.events.warn(EventFields::default(), &text);
+                events.warn(&text);
             }
             let stalls_max =
                 TIMEOUT_GROWTH.saturating_pow(*abandoned_snapshots).saturating_mul(DONOR_TIMEOUTS);
             if let stalled @ Some(_) = entry.outgoing_op.take_if(|_| entry.stalls >= stalls_max) {
                 entry.progress.is_cancelled.store(true, Relaxed);
                 *abandoned_snapshots += 1;
-                self.inbox.events.warn(
-                    EventFields::default(),
-                    "gave up a snapshot that hangs, so that another member sends one",
-                );
-                self.replica.on_outgoing_snapshot_failed(now, stalled);
+                events.warn("gave up a snapshot that hangs, so that another member sends one");
+                replica.on_outgoing_snapshot_failed(now, stalled);
             }
         }
     }
+}
 
+impl<M: StateMachine> Driver<M> {
     /// Drops the driver and then `rest`, and waits until no thread holds an image any more. Fails if the application panics.
     pub(crate) fn release(mut self, rest: impl Sized) -> Result<(), String> {
         let mut images = std::mem::take(&mut self.background.images);
@@ -208,4 +196,17 @@ impl<M: StateMachine> Driver<M> {
         }
         dropped
     }
+}
+
+#[cold]
+fn finish_hashing(
+    replica: &mut Replica<impl StateMachine>,
+    events: &mut Events,
+    now: u64,
+    report: Result<StateReport, String>,
+    time: Duration,
+) {
+    let report =
+        report.inspect_err(|cause| events.warn(&format!("cannot check the state for divergence: {cause}")));
+    replica.on_state_hashed(now, report.ok(), time.as_nanos() as u64);
 }

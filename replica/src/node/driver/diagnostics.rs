@@ -57,14 +57,10 @@ impl Diagnostics {
     pub fn check_disk(&mut self, now: u64, durable: OpNumber, is_storing: bool, events: &mut Events) {
         match self.disk.poll(now, durable, is_storing) {
             Some(DiskEvent::Stalled) => events.warn(
-                EventFields::default(),
                 "the disk has stalled for a second; this replica acknowledges nothing until it resumes",
             ),
             Some(DiskEvent::Resumed { after_ns }) => {
-                events.info(
-                    EventFields::default(),
-                    &format!("the disk resumed after {:.1} s", after_ns as f64 / 1e9),
-                );
+                events.info(&format!("the disk resumed after {:.1} s", after_ns as f64 / 1e9));
             }
             None => {}
         }
@@ -86,7 +82,7 @@ impl Diagnostics {
                         .to_owned()
                 }
             };
-            events.info(EventFields::default(), &text);
+            events.info(&text);
         }
     }
 
@@ -106,11 +102,9 @@ impl Diagnostics {
         // A different reason is reported too, because it may have a different remedy.
         self.bypassed = reason.map(str::to_owned);
         match reason {
-            Some(reason) => events.warn(
-                EventFields::default(),
-                &format!("the kernel fast path is not in use, so this replica is slower: {reason}"),
-            ),
-            None => events.info(EventFields::default(), "the kernel fast path is in use again"),
+            Some(reason) => events
+                .warn(&format!("the kernel fast path is not in use, so this replica is slower: {reason}")),
+            None => events.info("the kernel fast path is in use again"),
         }
     }
 
@@ -119,7 +113,6 @@ impl Diagnostics {
         let ignores_tags = endpoint.accepts_foreign_vlans();
         if ignores_tags && !self.ignores_vlan_tags {
             events.warn_with_hint(
-                EventFields::default(),
                 Remedy::UseTcHook,
                 "this replica's interface carries VLANs, whose tags XDP may not see: packets from another \
                  VLAN could be accepted as coming from members. Use the TC hook instead",
@@ -143,8 +136,10 @@ impl Diagnostics {
             }
         }
         for member in self.refused.difference(refused).iter() {
-            events
-                .info(EventFields::member(member), &format!("this host can send to replica {member} again"));
+            events.info_about(
+                EventFields::member(member),
+                &format!("this host can send to replica {member} again"),
+            );
         }
         self.refused = refused;
     }
@@ -174,12 +169,12 @@ pub(super) fn report(warning: Warning, endpoint: &Endpoint, events: &mut Events)
             events.warn_always(EventFields::member(member).at(remote), &text);
         }
         Warning::OtherFounding { .. } => {
-            events.warn_with_hint(warning.fields(), Remedy::Bootstrap, &warning.to_string())
+            events.warn_about(warning.fields(), &events.with_hint(Remedy::Bootstrap, warning))
         }
         Warning::UnknownVoter(_) => {
-            events.warn_with_hint(warning.fields(), Remedy::UpdateConfig, &warning.to_string())
+            events.warn_about(warning.fields(), &events.with_hint(Remedy::UpdateConfig, warning))
         }
-        _ => events.warn(warning.fields(), &warning.to_string()),
+        _ => events.warn_about(warning.fields(), &warning.to_string()),
     }
 }
 

@@ -76,7 +76,11 @@ pub(super) struct Events {
 
 impl Events {
     /// Emits a warning, unless it was emitted recently.
-    pub fn warn(&mut self, fields: EventFields, text: &str) {
+    pub fn warn(&mut self, text: &str) {
+        self.warn_about(EventFields::default(), text);
+    }
+
+    pub fn warn_about(&mut self, fields: EventFields, text: &str) {
         match self.is_due(text, Instant::now()) {
             Some(0) => self.warn_always(fields, text),
             Some(times) => self.warn_always(fields, &format!("{text} (repeated {times} more times)")),
@@ -85,8 +89,8 @@ impl Events {
     }
 
     /// Like [`Self::warn`], with the application's hint.
-    pub fn warn_with_hint(&mut self, fields: EventFields, remedy: Remedy, text: &str) {
-        self.warn(fields, &self.with_hint(remedy, text));
+    pub fn warn_with_hint(&mut self, remedy: Remedy, text: &str) {
+        self.warn(&self.with_hint(remedy, text));
     }
 
     pub fn warn_always(&mut self, fields: EventFields, text: &str) {
@@ -94,7 +98,11 @@ impl Events {
     }
 
     /// Emits an informational event.
-    pub fn info(&mut self, fields: EventFields, text: &str) {
+    pub fn info(&mut self, text: &str) {
+        self.info_about(EventFields::default(), text);
+    }
+
+    pub fn info_about(&mut self, fields: EventFields, text: &str) {
         self.emit(fields, Notice::News(text));
     }
 
@@ -113,7 +121,7 @@ impl Events {
         );
     }
 
-    fn with_hint(&self, remedy: Remedy, text: impl fmt::Display) -> String {
+    pub fn with_hint(&self, remedy: Remedy, text: impl fmt::Display) -> String {
         self.hints.and_then(|hints| hints(remedy)).map_or(text.to_string(), |hint| format!("{text} ({hint})"))
     }
 
@@ -156,8 +164,8 @@ mod tests {
         let (mut events, (sender, notices)) = (Events::default(), std::sync::mpsc::channel());
         events.callback = Some(Box::new(move |notice| sender.send(notice.to_string()).unwrap()));
         events.hints = Some(|remedy| (remedy == Remedy::Recover).then_some("run it"));
-        events.warn_with_hint(EventFields::default(), Remedy::Recover, "a");
-        events.warn_with_hint(EventFields::default(), Remedy::Bootstrap, "b");
+        events.warn_with_hint(Remedy::Recover, "a");
+        events.warn_with_hint(Remedy::Bootstrap, "b");
         assert_eq!(notices.try_iter().collect::<Vec<_>>(), ["warning: a (run it)", "warning: b"]);
     }
 

@@ -57,6 +57,12 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
+    fn queue_admin_request(&mut self, from: SocketAddr, request: AdminRequest) {
+        if self.admin_requests.len() < PENDING_REQUESTS_MAX {
+            self.admin_requests.push_back((from, request));
+        }
+    }
+
     pub fn dispatch<M: StateMachine>(&mut self, replica: &mut Replica<M>, now: u64, event: &Event<'_>) {
         if let Some(observer) = &mut self.observer {
             observer.event(event);
@@ -79,8 +85,8 @@ impl Inbox {
                     batch.requests().for_each(|request| replica.on_request(now, from, request))
                 }
                 Ok(Packet::Part(fragment)) => replica.on_part(now, from, fragment),
-                Ok(Packet::Have(received)) => replica.on_have(now, from, received),
-                Ok(Packet::GetCopy(get_copy)) => replica.on_get_copy(now, from, get_copy),
+                Ok(Packet::Have(ack)) => replica.on_have(now, from, ack),
+                Ok(Packet::GetCopy(request)) => replica.on_get_copy(now, from, request),
                 Ok(Packet::Peer(bytes)) => match (sender, codec::decode(bytes)) {
                     (Some(sender), Ok(message)) if fresh => {
                         replica.on_member_heard(now, sender, incarnation);
@@ -94,11 +100,7 @@ impl Inbox {
                         if matches!(message, PeerMessage::Places { sum } if sum > replica.addresses().sum())
                             && !replica.has_quorum()
                         {
-                            self.events.warn_with_hint(
-                                EventFields::default(),
-                                Remedy::UpdateConfig,
-                                STALE_ADDRESSES,
-                            );
+                            self.events.warn_with_hint(Remedy::UpdateConfig, STALE_ADDRESSES);
                         }
                     }
                     _ => {}
@@ -111,32 +113,22 @@ impl Inbox {
                     }
                     self.status_requests.push_back(StatusRequest { from, nonce, bytes_max: bytes });
                 }
-                Ok(Packet::ChangeVote(change)) if self.admin_requests.len() < PENDING_REQUESTS_MAX => {
-                    self.admin_requests.push_back((from, AdminRequest::Vote(change)));
-                }
-                Ok(Packet::ChangePlace(change)) if self.admin_requests.len() < PENDING_REQUESTS_MAX => {
-                    self.admin_requests.push_back((from, AdminRequest::Address(change)));
+                Ok(Packet::ChangeVote(change)) => self.queue_admin_request(from, AdminRequest::Vote(change)),
+                Ok(Packet::ChangePlace(change)) => {
+                    self.queue_admin_request(from, AdminRequest::Address(change))
                 }
                 Ok(Packet::StatusReply { nonce, .. }) => {
                     sender.into_iter().for_each(|sender| self.path_mtu.on_response(sender, nonce));
                 }
-                Ok(Packet::StatusRequest { .. } | Packet::ChangeVote(_) | Packet::ChangePlace(_)) => {}
                 Err(_) if replica.on_conditional(now, from, payload) => {}
-                Err(_) if self.admin_requests.len() < PENDING_REQUESTS_MAX => {
-                    let change = recovery::Request::parse(payload)
+                Err(_) => {
+                    let request = recovery::Request::parse(payload)
                         .map(AdminRequest::Step)
                         .or_else(|| recovery::RecoveryRequest::parse(payload).map(AdminRequest::Recovery));
-                    self.admin_requests.extend(change.map(|change| (from, change)));
+                    request.into_iter().for_each(|request| self.queue_admin_request(from, request));
                 }
-                // Responses are meant for clients, and malformed packets are dropped.
-                Ok(
-                    Packet::Reply(_)
-                    | Packet::RowReply(_)
-                    | Packet::Copy(_)
-                    | Packet::VoteAnswer(_)
-                    | Packet::Roster(_),
-                )
-                | Err(_) => {}
+                // Responses for clients, and status requests beyond the limit.
+                Ok(_) => {}
             },
             Event::Misconfigured { from, config_hash, keys_differ }
                 if now.saturating_sub(self.warned_at) >= WARN_EVERY_NS =>
@@ -153,7 +145,7 @@ impl Inbox {
                          bootstrap replicas of the old group with an empty directory"
                     )
                 };
-                self.events.warn(EventFields::default().at(from), &text);
+                self.events.warn_about(EventFields::default().at(from), &text);
             }
             _ => {}
         }

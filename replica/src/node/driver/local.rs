@@ -11,14 +11,15 @@ use std::time::Instant;
 
 use electrode::types::View;
 
+use super::watch::StatusPublisher;
 use crate::client::calls::Calls;
 use crate::client::completions::{Outcome, complete_all};
 use crate::client::packets::Packets;
-use crate::client::queue::{Consumer, Request, lock};
+use crate::client::queue::{Consumer, Request};
 use crate::core::Replica;
 use crate::machine::StateMachine;
 use crate::node::local::LocalTransport;
-use crate::node::status::StatusPublisher;
+use crate::util::lock;
 use crate::wire::message::Packet;
 
 /// The address of the node's own sessions.

@@ -8,7 +8,7 @@ use super::{Driver, DriverError};
 use crate::core::{ChangeProgress, WaitReason};
 use crate::machine::StateMachine;
 use crate::wire::message::{ChangeAddress, ChangeReply, ChangeStatus, ChangeVote, MemberList};
-use crate::wire::recovery::{RecoveryRequest, Request, Step};
+use crate::wire::recovery::{Datagram, RecoveryRequest, Request, Response, Step};
 
 const UNAUTHORIZED: &str = "membership changes must come from the host of a replica";
 
@@ -79,7 +79,7 @@ impl<M: StateMachine> Driver<M> {
                 Step::Move { member, to, .. } if self.has_moved(member, to) => Ok(ChangeProgress::Done),
                 _ if !is_authorized => Err(UNAUTHORIZED.to_owned()),
                 _ if is_outdated => Ok(ChangeProgress::UnderWay(WaitReason::Commit)),
-                Step::Move { member, to, dry_run } => check_address(&self.advertised, member, to)
+                Step::Move { member, to, dry_run } => check_address(self.addresses.advertised(), member, to)
                     .map(|()| self.change_address(member, to, dry_run)),
                 Step::Vote { member, votes, dry_run } => Ok(self.change_vote(member, votes, dry_run)),
                 Step::Remove { member, dry_run } => Ok(self.remove_member(member, dry_run)),
@@ -111,7 +111,7 @@ impl<M: StateMachine> Driver<M> {
     pub fn remove_member(&mut self, member: ReplicaId, dry_run: bool) -> ChangeProgress {
         self.count_acks();
         // Unspecified if the name is gone. Every release that supports removal accepts that in the log.
-        let address = self.advertised.get(member.index()).copied();
+        let address = self.addresses.advertised().get(member.index()).copied();
         self.replica.remove_member(self.endpoint.now_ns(), member, address, dry_run)
     }
 
@@ -123,21 +123,60 @@ impl<M: StateMachine> Driver<M> {
 
     fn has_moved(&self, member: ReplicaId, to: SocketAddr) -> bool {
         self.replica.addresses().get(member).is_some_and(|entry| entry.address == to)
-            && self.advertised.get(member.index()) == Some(&to)
+            && self.addresses.advertised().get(member.index()) == Some(&to)
             && !self.replica.addresses().removed().contains(member)
     }
 
     fn send_member_list(&mut self, to: SocketAddr, nonce: u64) -> Result<(), DriverError> {
         let (replica, mut response) = (&self.replica, Vec::new());
         let (from, applied, voters) = (replica.config().me, replica.applied().0, replica.voters().voters());
-        MemberList { nonce, from, applied, voters, packed: &MemberList::pack(&self.advertised) }
+        MemberList { nonce, from, applied, voters, packed: &MemberList::pack(self.addresses.advertised()) }
             .encode(&mut response);
         Ok(self.endpoint.send_message(to, &response)?)
     }
 
     fn is_member_host(&self, from: SocketAddr) -> bool {
-        let mut members = self.advertised.iter().chain(self.endpoint.members());
+        let mut members = self.addresses.advertised().iter().chain(self.endpoint.members());
         from.ip().is_loopback()
             || !from.ip().is_unspecified() && members.any(|member| member.ip() == from.ip())
+    }
+
+    fn on_recovery_request(
+        &mut self,
+        from: SocketAddr,
+        request: RecoveryRequest,
+        authorized: bool,
+    ) -> Result<(), DriverError> {
+        let status = self.replica.on_recovery_request(request, authorized);
+        self.execute_actions()?;
+        Ok(self.endpoint.send_message(from, &status.encode())?)
+    }
+
+    fn on_inspection(
+        &mut self,
+        from: SocketAddr,
+        request: Request,
+        authorized: bool,
+    ) -> Result<(), DriverError> {
+        if authorized && matches!(request.step, Step::Fence { .. } | Step::AcceptLoss { .. }) {
+            self.warn(
+                "ignoring a recovery by an older release, which can lose data: repeat it with this release",
+            );
+        }
+        let replica = &self.replica;
+        let response = Response {
+            nonce: request.nonce,
+            member: replica.config().me,
+            incarnation: self.replica.config().incarnation,
+            authorized,
+            has_quorum: replica.has_quorum(),
+            log: replica.config().durable.then(|| replica.log_report()),
+            commit: replica.commit(),
+            last_op_time_ms: replica.applied_time_ms(),
+            fenced: 0,
+            removed: replica.addresses().removed().mask(),
+            protocol_version: replica.protocol_version(),
+        };
+        Ok(self.endpoint.send_message(from, &response.encode())?)
     }
 }

@@ -3,7 +3,7 @@
 use electrode::Endpoint;
 
 use super::events::Events;
-use crate::core::{EventFields, Replica};
+use crate::core::Replica;
 use crate::machine::StateMachine;
 
 #[derive(Default)]
@@ -28,8 +28,7 @@ impl SnapshotPacer {
             let paces = *self.device_paces.insert(endpoint.can_pace());
             replica.set_device_pacing(paces);
             if paces {
-                events
-                    .info(EventFields::default(), "outgoing snapshots are paced by the interface's fq qdisc");
+                events.info("outgoing snapshots are paced by the interface's fq qdisc");
             }
         } else if self.device_paces == Some(true) {
             endpoint.set_pace(replica.transfer_bytes_per_s());

@@ -128,7 +128,7 @@ impl PathMtu {
                 );
                 events.warn_always(fields, &text);
             } else {
-                events.info(fields, &format!("large packets reach replica {member} again"));
+                events.info_about(fields, &format!("large packets reach replica {member} again"));
             }
         }
         // The probe itself must not be fragmented.

@@ -1,11 +1,16 @@
 //! Writes what must be stored before the replica continues: its metadata and, with durability `process`, drained log entries.
 
-use electrode::{Event, PersistRequest};
+use std::sync::Arc;
 
+use electrode::types::OpNumber;
+use electrode::{Endpoint, Event, PersistRequest};
+
+use super::events::Events;
 use super::inbox::Inbox;
 use super::{Driver, DriverError};
-use crate::core::{Action, EventFields, Replica};
+use crate::core::{Action, Replica};
 use crate::machine::StateMachine;
+use crate::machine::on_disk::Directories;
 use crate::storage::{HistoryRecord, KernelLog, Storage, StorageError};
 
 /// The minimum time between two writes of the commit number.
@@ -39,24 +44,52 @@ impl<M: StateMachine> EventSink<'_, M> {
     }
 }
 
-/// The state of metadata writes.
-#[derive(Debug, Default)]
-pub(super) struct MetadataWrites {
+/// The storage, and the state of the driver's writes to it.
+pub(super) struct Persistence {
+    pub storage: Box<dyn Storage>,
+    /// A metadata write, which blocks all later actions until it succeeds.
     pub pending: Option<Action>,
     /// Whether the failure of the pending write was reported.
     has_warned: bool,
     /// The last history passed to the storage, and the earliest time of the next.
     history: HistoryRecord,
     history_at: u64,
+    /// The minimum log size between two snapshots, if their interval grows with the state.
+    snapshot_bytes_min: Option<u64>,
+    pinned_log: Option<KernelLog>,
+    state_dirs: Option<Arc<Directories>>,
 }
 
-impl<M: StateMachine> Driver<M> {
+impl Persistence {
+    pub fn new(storage: Box<dyn Storage>) -> Self {
+        Self {
+            storage,
+            pending: None,
+            has_warned: false,
+            history: HistoryRecord::default(),
+            history_at: 0,
+            snapshot_bytes_min: None,
+            pinned_log: None,
+            state_dirs: None,
+        }
+    }
+
+    pub fn has_pinned_log(&self) -> bool {
+        self.pinned_log.is_some()
+    }
+
     /// Writes metadata that must be durable before any later action, and returns whether that succeeded. In
     /// `memory` mode, the replica retries after an I/O error instead of stopping, because the group may need
     /// its state.
-    pub(super) fn save(&mut self, action: Action) -> Result<bool, DriverError> {
+    pub fn save(
+        &mut self,
+        action: Action,
+        endpoint: &mut Endpoint,
+        replica: &mut Replica<impl StateMachine>,
+        events: &mut Events,
+    ) -> Result<bool, DriverError> {
         // Earlier messages need not wait for the disk.
-        self.endpoint.flush()?;
+        endpoint.flush()?;
         let saved = match &action {
             Action::SaveState { view, last_normal_view } => self.storage.save_state(*view, *last_normal_view),
             Action::SavePast(meta) => self.storage.save_past(meta),
@@ -64,72 +97,95 @@ impl<M: StateMachine> Driver<M> {
             _ => Ok(()),
         };
         match saved {
-            Err(StorageError::Io { what, path, source }) if !self.replica.config().durable => {
-                if !std::mem::replace(&mut self.saving.has_warned, true) {
-                    self.inbox.events.warn(
-                        EventFields::default(),
-                        &format!(
-                            "{what} {}: {source}. This replica keeps its state and waits until the write \
+            Err(StorageError::Io { what, path, source }) if !replica.config().durable => {
+                if !std::mem::replace(&mut self.has_warned, true) {
+                    events.warn(&format!(
+                        "{what} {}: {source}. This replica keeps its state and waits until the write \
                          succeeds: is the disk full?",
-                            path.display()
-                        ),
-                    );
+                        path.display()
+                    ));
                 }
-                self.saving.pending = Some(action);
+                self.pending = Some(action);
                 Ok(false)
             }
             saved => {
-                self.saving.has_warned = false;
-                self.replica.on_saved(self.endpoint.now_ns());
+                self.has_warned = false;
+                replica.on_saved(endpoint.now_ns());
                 Ok(saved.map(|()| true)?)
             }
         }
     }
 
-    pub(super) fn save_history_if_due(&mut self) {
-        if self.timer.start_ns >= self.saving.history_at {
-            self.save_history(false);
-        }
-    }
-
-    pub(super) fn save_history(&mut self, sync: bool) {
-        let ((timeline, history), saved) = (self.replica.history(), &mut self.saving.history);
-        if self.replica.config().durable && (sync || (timeline, history) != (saved.timeline, &saved.history))
-        {
+    pub fn save_history(&mut self, replica: &Replica<impl StateMachine>, now: u64, sync: bool) {
+        let ((timeline, history), saved) = (replica.history(), &mut self.history);
+        if replica.config().durable && (sync || (timeline, history) != (saved.timeline, &saved.history)) {
             *saved = HistoryRecord { timeline, history: history.clone() };
             self.storage.save_history(saved, sync);
-            self.saving.history_at = self.timer.start_ns + HISTORY_INTERVAL_NS;
+            self.history_at = now + HISTORY_INTERVAL_NS;
         }
-    }
-
-    /// Defers each snapshot until the log is as large as the previous one, which bounds write amplification for any size of state.
-    /// Without this call, the replica's `snapshot_bytes` is a fixed interval.
-    pub(crate) fn scale_snapshot_interval(&mut self) {
-        self.snapshot_bytes_min = Some(self.replica.config().snapshot_bytes);
-        self.update_snapshot_interval();
     }
 
     /// The storage compares the sizes, because the replica's own count restarts at each view change.
-    pub(super) fn update_snapshot_interval(&mut self) {
+    fn update_snapshot_interval(&mut self, replica: &mut Replica<impl StateMachine>) {
         let Some(min) = self.snapshot_bytes_min else { return };
         let bytes = if self.storage.is_snapshot_premature() { u64::MAX } else { min };
-        if bytes != self.replica.config().snapshot_bytes {
-            self.replica.update_config(|config| config.snapshot_bytes = bytes);
+        if bytes != replica.config().snapshot_bytes {
+            replica.update_config(|config| config.snapshot_bytes = bytes);
         }
     }
 
-    /// Sets the pinned log, which `close` removes.
-    pub(crate) fn set_pinned_log(&mut self, log: Option<KernelLog>) {
-        self.kernel_log = log;
+    /// Passes the storage's progress to the replica. Returns the last durable op, unless the log is only in memory.
+    pub fn poll(
+        &mut self,
+        replica: &mut Replica<impl StateMachine>,
+        now: u64,
+    ) -> Result<Option<OpNumber>, StorageError> {
+        if replica.config().durable {
+            let progress = self.storage.poll()?;
+            replica.on_durable(now, progress.durable);
+            replica.on_snapshot_stored(progress.snapshot);
+            self.state_dirs.iter().for_each(|dirs| dirs.on_checkpoint_stored(progress.snapshot.0));
+            self.update_snapshot_interval(replica);
+            return Ok(Some(progress.durable));
+        }
+        if let Some(dirs) = self.state_dirs.as_ref().filter(|_| replica.is_state_loaded()) {
+            // Until now, the files of an earlier run may have been the only copy of the state.
+            dirs.on_checkpoint_stored(replica.applied().0);
+        }
+        Ok(None)
+    }
+
+    /// Queues the history if it is due, and starts the writes of this step.
+    pub fn end_step(&mut self, replica: &Replica<impl StateMachine>, now: u64) {
+        if now >= self.history_at {
+            self.save_history(replica, now, false);
+        }
+        self.storage.start_writing();
+    }
+}
+
+impl<M: StateMachine> Driver<M> {
+    /// Takes over the pinned log and the directories of a machine on disk.
+    ///
+    /// From now on, each snapshot also waits until the log is as large as the previous one, which bounds write amplification for
+    /// any size of state. Without this call, the replica's `snapshot_bytes` is a fixed interval.
+    pub(crate) fn manage_files(
+        &mut self,
+        pinned_log: Option<KernelLog>,
+        state_dirs: Option<Arc<Directories>>,
+    ) {
+        (self.persistence.pinned_log, self.persistence.state_dirs) = (pinned_log, state_dirs);
+        self.persistence.snapshot_bytes_min = Some(self.replica.config().snapshot_bytes);
+        self.persistence.update_snapshot_interval(&mut self.replica);
     }
 
     /// Shuts down cleanly: stops acknowledging, and makes all acknowledged ops durable.
     pub(crate) fn close(&mut self) -> Result<(), DriverError> {
-        self.save_history(false);
-        let Some(log) = self.kernel_log.take() else { return Ok(()) };
+        self.persistence.save_history(&self.replica, self.timer.start_ns, false);
+        let Some(log) = self.persistence.pinned_log.take() else { return Ok(()) };
         self.freeze_gate()?;
-        self.storage.end();
-        self.storage.poll()?;
+        self.persistence.storage.end();
+        self.persistence.storage.poll()?;
         Ok(log.close()?)
     }
 }

@@ -108,10 +108,10 @@ pub(super) struct SuspendTime {
 
 impl SuspendTime {
     /// Returns whether the host was suspended since the last call.
-    pub fn has_grown(&mut self, ns: u64) -> bool {
-        let grown = ns > self.ns + JITTER_NS;
-        self.ns = if grown { ns } else { self.ns.min(ns) };
-        grown
+    pub fn update(&mut self, ns: u64) -> bool {
+        let was_suspended = ns > self.ns + JITTER_NS;
+        self.ns = if was_suspended { ns } else { self.ns.min(ns) };
+        was_suspended
     }
 }
 
@@ -124,6 +124,6 @@ mod tests {
         const MS: u64 = 1_000_000;
         let mut suspended = SuspendTime::default();
         let readings = [7000 * MS, 7003 * MS, 7000 * MS, 7004 * MS, 7200 * MS, 7200 * MS];
-        assert_eq!(readings.map(|ns| suspended.has_grown(ns)), [true, false, false, false, true, false]);
+        assert_eq!(readings.map(|ns| suspended.update(ns)), [true, false, false, false, true, false]);
     }
 }

@@ -3,35 +3,36 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use electrode::Endpoint;
 use tokio::sync::oneshot;
 
 use super::Driver;
-use crate::client::queue::lock;
+use super::events::Events;
+use crate::client::node_status::Reloads;
 use crate::config::group::Group;
 use crate::config::key_file::KeyIds;
 use crate::core::EventFields;
 use crate::machine::{StateMachine, panic_message};
 use crate::node::app_thread::AppThread;
 use crate::node::key_source::KeySource;
-use crate::node::opening::apply_timing;
-use crate::node::process::Reloads;
-use crate::node::settings::{ReloadError, ReloadHook, SettingsSource};
+use crate::node::settings::{ReloadError, ReloadHook, SettingsSource, apply_timing};
+use crate::util::lock;
 
 /// The status includes the report of a reload for this long, and up to this length.
 const REPORT_NS: u64 = 3_000_000_000;
 const REPORT_CHARS: usize = 400;
 
-/// The result for cluster.toml, and its text.
-type Report = (Result<Vec<String>, ReloadError>, String);
+/// The result for cluster.toml, its text, and the callers that wait for it.
+type Report = (Result<Vec<String>, ReloadError>, String, Vec<Waiter>);
 type Waiter = oneshot::Sender<Result<Vec<String>, Arc<ReloadError>>>;
 
 #[derive(Default)]
 pub(crate) struct Reloader {
     keys: Option<KeySource>,
     settings: Option<Box<SettingsSource>>,
-    pub hook: Option<Arc<Mutex<Box<ReloadHook>>>>,
+    hook: Option<Arc<Mutex<Box<ReloadHook>>>>,
     /// A reload completes when the hook returns. The next one waits for that.
-    running_hook: Option<(AppThread<Option<String>>, Report, Vec<Waiter>)>,
+    running_hook: Option<(AppThread<Option<String>>, Report)>,
     waiters: Vec<Waiter>,
     /// The key file's result and report, until cluster.toml has been read too.
     keys_result: Option<(Result<(), ReloadError>, String)>,
@@ -40,6 +41,10 @@ pub(crate) struct Reloader {
 }
 
 impl Reloader {
+    pub fn set_hook(&mut self, hook: Option<Box<ReloadHook>>) {
+        self.hook = hook.map(|hook| Arc::new(Mutex::new(hook)));
+    }
+
     pub fn request(&mut self, waiter: Waiter) {
         self.request_keys();
         self.settings.iter().for_each(|settings| settings.request());
@@ -60,13 +65,51 @@ impl Reloader {
         Some(Reloads { said: self.last.said.chars().take(chars).collect(), ..self.last })
     }
 
-    fn finish(
+    fn start_hook(
         &mut self,
-        mut result: Result<Vec<String>, ReloadError>,
-        mut reports: Vec<String>,
-        waiters: Vec<Waiter>,
-        now: u64,
+        group: &Group,
+        result: Result<Vec<String>, ReloadError>,
+        events: &mut Events,
+        endpoint: &Endpoint,
     ) {
+        let line = match &result {
+            Ok(changes) if changes.is_empty() => "reloaded cluster.toml: no setting has changed".into(),
+            Ok(changes) => format!("reloaded cluster.toml: {}", changes.join(", ")),
+            Err(error) => format!("{error}. All settings are unchanged"),
+        };
+        let (report, group) = ((result, line, std::mem::take(&mut self.waiters)), group.clone());
+        let Some(hook) = self.hook.clone() else {
+            return self.finish(events, endpoint, report, None);
+        };
+        match AppThread::spawn("electrode-reload".into(), move || lock(&hook)(&group)) {
+            Ok(thread) => self.running_hook = Some((thread, report)),
+            Err(error) => {
+                self.finish(events, endpoint, report, Some(format!("cannot run the reload hook: {error}")))
+            }
+        }
+    }
+
+    /// Returns whether the hook is still running.
+    fn poll_hook(&mut self, events: &mut Events, endpoint: &Endpoint) -> bool {
+        let Some((thread, ..)) = &mut self.running_hook else { return false };
+        let Some(outcome) = thread.join_within(Duration::ZERO) else { return true };
+        let warning = outcome
+            .unwrap_or_else(|panic| Some(format!("the reload hook panicked: {}", panic_message(&*panic))));
+        if let Some((_, report)) = self.running_hook.take() {
+            self.finish(events, endpoint, report, warning);
+        }
+        false
+    }
+
+    /// Logs the result of a reload, and sends it to the waiting callers.
+    fn finish(&mut self, events: &mut Events, endpoint: &Endpoint, report: Report, warning: Option<String>) {
+        let (mut result, line, waiters) = report;
+        report_reload(events, result.is_ok(), &line);
+        let mut reports = vec![line];
+        if let Some(warning) = warning {
+            report_reload(events, false, &warning);
+            reports.push(format!("warning: {warning}"));
+        }
         if let Some((keys, report)) = self.keys_result.take() {
             // Errors come first, because the status truncates the report. Unchanged settings come after the keys.
             let keys_first = keys.is_err() || result.as_ref().is_ok_and(Vec::is_empty);
@@ -75,7 +118,7 @@ impl Reloader {
         }
         let count = self.last.count.wrapping_add(1);
         self.last = Reloads { count, refused: result.is_err(), said: reports.join("; ") };
-        self.last_ns = now;
+        self.last_ns = endpoint.now_ns();
         let result = result.map_err(Arc::new);
         waiters.into_iter().for_each(|waiter| _ = waiter.send(result.clone()));
     }
@@ -96,7 +139,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     pub(super) fn poll_reload(&mut self) {
-        let is_free = !self.poll_hook();
+        let is_free = !self.reloader.poll_hook(&mut self.inbox.events, &self.endpoint);
         // One signal may request both files. Checking in this order keeps them in one reload.
         let is_requested =
             is_free && self.reloader.settings.as_ref().is_some_and(|settings| settings.take_request());
@@ -104,7 +147,7 @@ impl<M: StateMachine> Driver<M> {
             self.reloader.keys.as_mut().filter(|_| is_free).and_then(|keys| keys.poll(&mut self.endpoint))
         {
             self.replica.set_kernel_reads(self.endpoint.read_cache().is_some());
-            self.report_reload(result.is_ok(), &report);
+            report_reload(&mut self.inbox.events, result.is_ok(), &report);
             self.reloader.keys_result = Some((result, report));
         }
         let Some(mut settings) = self.reloader.settings.take() else { return };
@@ -113,16 +156,16 @@ impl<M: StateMachine> Driver<M> {
         if !is_requested {
             match settings.apply_dns_changes(me, set_addresses) {
                 Ok(moved) if moved.is_empty() => {}
-                Ok(moved) => self.inbox.events.info(EventFields::default(), &moved.join(", ")),
+                Ok(moved) => self.inbox.events.info(&moved.join(", ")),
                 Err(error) => self.warn(&error.to_string()),
             }
         } else if let Some(result) = settings.reload(me, set_addresses).transpose() {
-            self.finish_reload(&settings.current, result);
+            self.apply_settings(&settings.current, result);
         }
         self.reloader.settings = Some(settings);
     }
 
-    fn finish_reload(&mut self, group: &Group, result: Result<Vec<String>, ReloadError>) {
+    fn apply_settings(&mut self, group: &Group, result: Result<Vec<String>, ReloadError>) {
         if result.is_ok() {
             let busy_poll = Duration::from_micros(group.timeouts.busy_poll_us);
             self.endpoint.set_busy_poll(busy_poll);
@@ -130,51 +173,14 @@ impl<M: StateMachine> Driver<M> {
             self.replica.update_config(|config| apply_timing(config, group));
             group.state_bytes_max.into_iter().for_each(|bytes| self.replica.set_state_bytes_max(bytes));
         }
-        let line = match &result {
-            Ok(changes) if changes.is_empty() => "reloaded cluster.toml: no setting has changed".into(),
-            Ok(changes) => format!("reloaded cluster.toml: {}", changes.join(", ")),
-            Err(error) => format!("{error}. All settings are unchanged"),
-        };
-        let (report, group) = ((result, line), group.clone());
-        let waiters = std::mem::take(&mut self.reloader.waiters);
-        let Some(hook) = self.reloader.hook.clone() else {
-            return self.publish_reload(report, waiters, None);
-        };
-        match AppThread::spawn("electrode-reload".into(), move || lock(&hook)(&group)) {
-            Ok(thread) => self.reloader.running_hook = Some((thread, report, waiters)),
-            Err(error) => {
-                self.publish_reload(report, waiters, Some(format!("cannot run the reload hook: {error}")))
-            }
-        }
+        self.reloader.start_hook(group, result, &mut self.inbox.events, &self.endpoint);
     }
+}
 
-    /// Returns whether the hook is still running.
-    fn poll_hook(&mut self) -> bool {
-        let Some((thread, ..)) = &mut self.reloader.running_hook else { return false };
-        let Some(outcome) = thread.join_within(Duration::ZERO) else { return true };
-        let warning = outcome
-            .unwrap_or_else(|panic| Some(format!("the reload hook panicked: {}", panic_message(&*panic))));
-        if let Some((_, report, waiters)) = self.reloader.running_hook.take() {
-            self.publish_reload(report, waiters, warning);
-        }
-        false
-    }
-
-    fn publish_reload(&mut self, (result, line): Report, waiters: Vec<Waiter>, warning: Option<String>) {
-        self.report_reload(result.is_ok(), &line);
-        let mut reports = vec![line];
-        if let Some(warning) = warning {
-            self.report_reload(false, &warning);
-            reports.push(format!("warning: {warning}"));
-        }
-        self.reloader.finish(result, reports, waiters, self.endpoint.now_ns());
-    }
-
-    /// Repeated warnings are not suppressed, because each follows a request.
-    fn report_reload(&mut self, is_ok: bool, report: &str) {
-        match is_ok {
-            true => self.inbox.events.info(EventFields::default(), report),
-            false => self.inbox.events.warn_always(EventFields::default(), report),
-        }
+/// Repeated warnings are not suppressed, because each follows a request.
+fn report_reload(events: &mut Events, is_ok: bool, report: &str) {
+    match is_ok {
+        true => events.info(report),
+        false => events.warn_always(EventFields::default(), report),
     }
 }

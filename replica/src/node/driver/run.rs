@@ -17,8 +17,8 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use super::leadership_transfer::{POLL_INTERVAL, Shutdown};
 use super::work::{Host, Work};
 use super::{Driver, DriverError, io_error, step};
-use crate::client::queue::lock;
 use crate::machine::StateMachine;
+use crate::util::lock;
 
 /// Steps in one inline turn. The calling thread has its own clients to serve.
 const INLINE_STEPS_MAX: usize = 16;
@@ -68,25 +68,25 @@ impl<D> Shared<D> {
     where
         D: BorrowMut<Driver<M>>,
     {
-        run_loop(Holder { shared: self, guard: None, jobs: 0 }, control)
+        run_loop(DriverLock { shared: self, guard: None, jobs: 0 }, control)
             .or_else(|error| error.map_or(Ok(()), Err))
     }
 }
 
 /// The lock of the driver's thread, which it releases for application code.
-struct Holder<'a, D> {
+struct DriverLock<'a, D> {
     shared: &'a Shared<D>,
     guard: Option<MutexGuard<'a, Slot<D>>>,
     jobs: u64,
 }
 
-impl<D> Holder<'_, D> {
+impl<D> DriverLock<'_, D> {
     fn slot(&mut self) -> &mut Slot<D> {
         self.guard.get_or_insert_with(|| lock(&self.shared.slot))
     }
 }
 
-impl<M: StateMachine, D: BorrowMut<Driver<M>>> Host<M> for Holder<'_, D> {
+impl<M: StateMachine, D: BorrowMut<Driver<M>>> Host<M> for DriverLock<'_, D> {
     /// `None` if the standby has ended the loop.
     type Error = Option<DriverError>;
 
@@ -105,18 +105,18 @@ impl<M: StateMachine, D: BorrowMut<Driver<M>>> Host<M> for Holder<'_, D> {
 }
 
 fn run_loop<M: StateMachine>(
-    mut holder: Holder<'_, impl BorrowMut<Driver<M>>>,
+    mut host: DriverLock<'_, impl BorrowMut<Driver<M>>>,
     control: &mut dyn FnMut(&mut Driver<M>) -> Option<Duration>,
 ) -> Result<(), Option<DriverError>> {
-    let (driver, mut rung_at) = (holder.driver(), None);
+    let (driver, mut rung_at) = (host.driver(), None);
     driver.replica.enable_external_jobs(true);
     // A copy of the endpoint's descriptor, if the driver may run inline.
     let readiness = driver.inbox.local.as_ref().map(|_| driver.endpoint.fd().try_clone_to_owned());
     let readiness = readiness.transpose().map_err(io_error("dup"))?;
     loop {
-        let slot = holder.slot();
+        let slot = host.slot();
         let (was_parked, inline_failure) = (slot.parked_until.take().is_some(), slot.inline_failure.take());
-        let driver = holder.driver();
+        let driver = host.driver();
         if was_parked {
             driver.endpoint.wake_up();
             driver.unpark();
@@ -126,8 +126,8 @@ fn run_loop<M: StateMachine>(
         }
         let Some(sleep_max) = control(driver) else { return Ok(()) };
         driver.poll_reload();
-        let Some((timeout, wake_policy)) = step(&mut holder)? else { continue };
-        let driver = holder.driver();
+        let Some((timeout, wake_policy)) = step(&mut host)? else { continue };
+        let driver = host.driver();
         let (timeout, local) = (timeout.min(sleep_max), &mut driver.inbox.local);
         if local.as_ref().is_some_and(|local| local.transport.was_rung()) {
             rung_at = Some(Instant::now());
@@ -135,15 +135,15 @@ fn run_loop<M: StateMachine>(
         let is_idle = local.as_mut().is_none_or(|local| local.consumer.park());
         if let Some((readiness, rung_at)) = readiness.as_ref().zip(rung_at) {
             let busy_poll = if rung_at.elapsed() > INLINE_PRIORITY { timeout } else { Duration::ZERO };
-            holder.slot().parked_until = Some(Instant::now() + timeout);
+            host.slot().parked_until = Some(Instant::now() + timeout);
             if is_idle
-                && holder
+                && host
                     .driver()
                     .endpoint
                     .prepare_to_sleep(busy_poll, wake_policy)
                     .map_err(DriverError::from)?
             {
-                holder.guard = None;
+                host.guard = None;
                 sleep(readiness, timeout)?;
             }
         } else {

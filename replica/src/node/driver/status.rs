@@ -4,11 +4,11 @@ use electrode::types::ReplicaId;
 
 use super::inbox::StatusRequest;
 use super::{Driver, DriverError};
-use crate::client::queue::lock;
+use crate::client::node_status::{Node, NodeStatus};
 use crate::core::stages::Stages;
 use crate::machine::StateMachine;
 use crate::node::metrics::Metrics;
-use crate::node::process::{Node, NodeStatus};
+use crate::util::lock;
 use crate::wire::progress::{ProgressQuery, ProgressReport};
 
 impl<M: StateMachine> Driver<M> {
@@ -44,7 +44,7 @@ impl<M: StateMachine> Driver<M> {
     fn status(&self) -> Result<NodeStatus, DriverError> {
         let counters = Node::of(&self.endpoint)?;
         let node = Node {
-            incarnation: self.incarnation,
+            incarnation: self.replica.config().incarnation,
             keys: self.reloader.key_ids(),
             leaving: *lock(&self.leaving),
             cut_off: self.replica.is_cut_off(),

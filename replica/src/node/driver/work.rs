@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use electrode::cpu_yield::CpuYield;
 use electrode::types::OpNumber;
 
+use super::tasks::{LocalState, Task};
 use super::{Driver, DriverError};
 use crate::core::{Job, MachineCall};
 use crate::machine::StateMachine;
-use crate::node::inspect::{LocalState, Task};
 
 /// No further call starts after this time.
 const SLICE: Duration = Duration::from_millis(5);
@@ -106,38 +106,9 @@ impl<M: StateMachine> Work<M> {
     }
 }
 
-/// The closures that wait for the local state.
-#[derive(Default)]
-pub(crate) struct Tasks {
-    new: Vec<(Task, MachineCall)>,
-    waiting: Vec<(Task, MachineCall)>,
-    /// The applied op that the waiting tasks last saw, and whether the state was loaded.
-    seen: (OpNumber, bool),
-    /// Tasks added since then. Cancelled ones end when they are polled, so an idle state needs a poll now and then too.
-    added: usize,
-    /// Whether the last work was tasks. Tasks and jobs alternate.
-    ran_last: bool,
-}
-
-impl Tasks {
-    fn are_due(&self, state: (OpNumber, bool)) -> bool {
-        !self.new.is_empty() || (!self.waiting.is_empty() && self.seen != state)
-    }
-
-    fn take_due(&mut self, state: (OpNumber, bool)) -> Vec<(Task, MachineCall)> {
-        self.added += self.new.len();
-        if std::mem::replace(&mut self.seen, state) == state && 2 * self.added < self.waiting.len() {
-            return std::mem::take(&mut self.new);
-        }
-        self.added = 0;
-        self.waiting.append(&mut self.new);
-        std::mem::take(&mut self.waiting)
-    }
-}
-
 impl<M: StateMachine> Driver<M> {
     pub(crate) fn add_task(&mut self, task: Task, call: MachineCall) {
-        self.tasks.new.push((task, call));
+        self.tasks.add(task, call);
     }
 
     fn waits_for_syncs(&self) -> bool {
@@ -158,11 +129,10 @@ impl<M: StateMachine> Driver<M> {
             return None;
         }
         let (progress, started_ns) = (self.local_progress(), self.endpoint.now_ns());
-        self.tasks.ran_last =
-            self.tasks.are_due(progress) && !(self.tasks.ran_last && self.replica.has_job());
+        let runs_tasks = self.tasks.take_turn(progress, self.replica.has_job());
         let job = self.replica.start_job(started_ns)?;
         let mut tasks = Vec::new();
-        if self.tasks.ran_last {
+        if runs_tasks {
             self.publish();
             tasks = self.tasks.take_due(progress);
         }
@@ -180,7 +150,7 @@ impl<M: StateMachine> Driver<M> {
             self.read_clocks();
         }
         self.cpu_yields += work.cpu_yield.map_or(0, |cpu_yield| cpu_yield.yields());
-        self.tasks.waiting.append(&mut work.tasks);
+        self.tasks.requeue(&mut work.tasks);
         self.replica.finish_job(now, work.job);
         work.outcome.unwrap_or_else(|panic| resume_unwind(panic));
         // The invalidations are part of the state, which the next job takes away (L14).

@@ -15,7 +15,7 @@ use crate::config::{ClusterConfig, Durability};
 use crate::core::identity::{Census, Entropy};
 use crate::core::{Replica, ReplicaConfig, Voters};
 use crate::node::driver::{Driver, Remedy};
-use crate::node::opening::{OpenError, endpoint_config};
+use crate::node::startup::open::{OpenError, endpoint_config};
 use crate::simulate::encoder::InlineEncoder;
 use crate::storage::disk::Stepper;
 use crate::storage::files::{Files, SimFiles};

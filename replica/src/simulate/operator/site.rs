@@ -17,7 +17,7 @@ use crate::core::ReplicaConfig;
 use crate::core::identity::{Census, Entropy, Finding};
 use crate::core::plant::Plants;
 use crate::core::status::RoleName;
-use crate::node::opening::replica_config;
+use crate::node::startup::open::replica_config;
 use crate::simulate::fault_profile::MS;
 use crate::simulate::trace::Trace;
 use crate::simulate::{Checked, Coverage, Setting};

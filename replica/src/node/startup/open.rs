@@ -11,10 +11,7 @@ use electrode::config::{Acks, EndpointConfig};
 use electrode::types::{OpNumber, ReplicaId};
 use electrode::{Choice, Endpoint};
 
-use super::builder::Builder;
-use super::driver::{Driver, DriverError};
-use super::key_source::KeySource;
-use super::{addresses, memory};
+use super::memory;
 use crate::backup::{BackupError, Restore};
 use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
@@ -24,6 +21,10 @@ use crate::core::snapshot::encoded::ReadChunks;
 use crate::core::{CLIENT_SESSIONS_MAX, ReplicaConfig, StartError};
 use crate::machine::on_disk::{CHECKPOINT_BYTES, Lifetime, MachineError};
 use crate::machine::{Factory, StateMachine};
+use crate::node::addresses;
+use crate::node::driver::{Driver, DriverError};
+use crate::node::key_source::KeySource;
+use crate::node::settings::apply_timing;
 use crate::storage::{self, IfEmpty, MemoryStorage, StorageError};
 
 /// Why a member cannot start.
@@ -59,7 +60,7 @@ pub enum OpenError {
     /// The replica's thread or its wake-up descriptor could not be created.
     #[error("cannot start the replica's thread: {0}")]
     Thread(std::io::Error),
-    /// The member cannot be [restored](Builder::restore) from a backup.
+    /// The member cannot be [restored](crate::Builder::restore) from a backup.
     #[error(transparent)]
     Restore(#[from] BackupError),
     /// The files of a [`DiskStateMachine`](crate::DiskStateMachine) cannot be opened, or do not match the log.
@@ -93,7 +94,7 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    pub(super) fn listen(group: &Group, id: u8) -> impl Fn(std::io::Error) -> Self + Copy + use<> {
+    pub(crate) fn listen(group: &Group, id: u8) -> impl Fn(std::io::Error) -> Self + Copy + use<> {
         let address = group.listen_address(id).unwrap_or(group.replicas[usize::from(id)]);
         move |source| Self::Listen { address, source }
     }
@@ -101,28 +102,48 @@ impl OpenError {
 
 const READ_CACHE_ENTRIES: u32 = 4096;
 
-/// A [`Builder`] for callers that run the [`Driver`] themselves.
-pub type Opening = Builder<Opened>;
+type ChangeEndpoint = dyn FnOnce(&mut EndpointConfig) + Send;
 
-#[doc(hidden)]
-impl Opening {
-    pub fn new(group: impl Into<Group>, id: u8) -> Self {
-        Self::with_launcher(group.into(), id, None)
-    }
-
-    #[must_use]
-    pub fn keys(self, keys: Option<KeySource>) -> Self {
-        Self { keys, ..self }
-    }
-
-    pub fn open(self) -> Result<Opened, OpenError> {
-        self.open_replica()
-    }
+/// The options that determine how a member is opened. [`Builder`](crate::Builder) documents them.
+pub(crate) struct OpenOptions {
+    pub group: Group,
+    pub id: u8,
+    pub data_dir: Option<PathBuf>,
+    pub kernel_logs: PathBuf,
+    pub if_empty: IfEmpty,
+    pub backup: Option<PathBuf>,
+    pub waits_for_all: bool,
+    pub state_bytes_max: Option<u64>,
+    pub loss_window: Option<Duration>,
+    pub is_on_disk: bool,
+    pub one_machine: bool,
+    pub read_cache: bool,
+    pub keys: Option<KeySource>,
+    pub endpoint: Option<Box<ChangeEndpoint>>,
 }
 
-impl<N> Builder<N> {
+impl OpenOptions {
+    pub fn new(group: Group, id: u8) -> Self {
+        Self {
+            group,
+            id,
+            data_dir: None,
+            kernel_logs: electrode::pinned_log::DIR.into(),
+            if_empty: IfEmpty::Wrong,
+            backup: None,
+            waits_for_all: true,
+            state_bytes_max: None,
+            loss_window: None,
+            is_on_disk: false,
+            one_machine: false,
+            read_cache: false,
+            keys: None,
+            endpoint: None,
+        }
+    }
+
     /// Opens the directory and the endpoint, in this thread's network namespace. Nothing after this needs privileges.
-    pub(super) fn open_replica(mut self) -> Result<Opened, OpenError> {
+    pub fn open(mut self) -> Result<Opened, OpenError> {
         let (members, id) = (self.group.replicas.len(), ReplicaId(self.id));
         if id.index() >= members {
             return Err(OpenError::NoSuchMember { id: self.id, members });
@@ -176,7 +197,7 @@ impl<N> Builder<N> {
         if self.read_cache && self.group.read_leases && self.group.kernel_reads {
             config.answers = READ_CACHE_ENTRIES;
         }
-        if let Some(change) = self.endpoint {
+        if let Some(change) = self.endpoint.take() {
             change(&mut config);
         }
         config.keys = key_file.map(|file| file.keys());
@@ -194,33 +215,17 @@ impl<N> Builder<N> {
         let replicas = &self.group.replicas;
         let colocated =
             if self.one_machine { members } else { memory::colocated_members(replicas, id.index()) };
-        let state_bytes_max = self
+        self.state_bytes_max = self
             .state_bytes_max
             .or(self.group.state_bytes_max)
             .or_else(|| memory::state_bytes_max(colocated));
-        let waits_for_all = self.waits_for_all;
-        Ok(Opened {
-            group: self.group,
-            waits_for_all,
-            state_bytes_max,
-            id,
-            keys: self.keys,
-            data_dir: self.data_dir,
-            stored,
-            restore,
-            endpoint,
-        })
+        Ok(Opened { options: self, stored, restore, endpoint })
     }
 }
 
 /// A member whose directory is locked and whose endpoint is open. It needs no more privileges.
 pub struct Opened {
-    pub(super) group: Group,
-    waits_for_all: bool,
-    state_bytes_max: Option<u64>,
-    pub(super) id: ReplicaId,
-    keys: Option<KeySource>,
-    pub(super) data_dir: Option<PathBuf>,
+    pub(crate) options: OpenOptions,
     stored: storage::Opened,
     restore: Option<Restore>,
     endpoint: Endpoint,
@@ -244,22 +249,13 @@ impl Opened {
 
     /// Returns the key source.
     pub fn keys(&self) -> Option<&KeySource> {
-        self.keys.as_ref()
+        self.options.keys.as_ref()
     }
 
     /// Loads the stored state, and creates the driver.
     pub fn into_driver<M: StateMachine>(self, factory: Factory<M>) -> Result<Driver<M>, OpenError> {
-        let Self {
-            group,
-            waits_for_all,
-            state_bytes_max,
-            id,
-            keys,
-            data_dir,
-            mut stored,
-            restore,
-            mut endpoint,
-        } = self;
+        let Self { options, mut stored, restore, mut endpoint } = self;
+        let OpenOptions { group, id, waits_for_all, state_bytes_max, keys, data_dir, .. } = options;
         let mut machine = factory.make();
         if let Some(dir) = data_dir.as_ref().filter(|_| !stored.first_life) {
             storage::check_machine(dir, &machine, &stored.log)?;
@@ -282,7 +278,7 @@ impl Opened {
 
         let machine_id = machine.machine_id();
         let factory = factory.starting_with(machine);
-        let mut config = replica_config(&group, id, stored.persisted.incarnation);
+        let mut config = replica_config(&group, ReplicaId(id), stored.persisted.incarnation);
         if state_dirs.is_some() {
             config.snapshot_bytes = CHECKPOINT_BYTES;
         }
@@ -293,7 +289,7 @@ impl Opened {
         config.takes_trains = endpoint.supports_gso();
         config.follower_reads = group.follower_reads;
         config.recover_at_ns = endpoint.previous_incarnation_expiry_ns();
-        // The snapshot is decoded already.
+        // The snapshot is already decoded.
         stored.snapshot = None;
         let stored_state = stored.load_into(&mut config);
         let mut replica =
@@ -306,22 +302,22 @@ impl Opened {
         }
         let mut driver = Driver::new(endpoint, replica, stored.storage, group.log_slots)?;
         if let Some(Err(error)) = data_dir.map(|dir| storage::machine_file::record(&dir, machine_id)) {
-            // A full disk must not stop a member in `stored_state` mode. The next start tries again.
+            // A full disk must not stop a member in `memory` mode. The next start tries again.
             driver.warn(&format!("cannot record the state machine in the data directory: {error}"));
         }
-        driver.advertise(group.replicas.clone());
-        driver.joins = group.joins;
-        driver.state_dirs = state_dirs;
+        driver.advertise(group.replicas.clone(), group.joins);
         driver.set_key_source(keys);
-        driver.set_pinned_log(stored.kernel_log);
-        driver.scale_snapshot_interval();
+        driver.manage_files(stored.kernel_log, state_dirs);
         Ok(driver)
     }
 }
 
 impl fmt::Debug for Opened {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Opened").field("id", &self.id).field("choice", self.choice()).finish_non_exhaustive()
+        f.debug_struct("Opened")
+            .field("id", &ReplicaId(self.options.id))
+            .field("choice", self.choice())
+            .finish_non_exhaustive()
     }
 }
 
@@ -342,7 +338,6 @@ fn load_snapshot<M: StateMachine>(
 }
 
 pub(crate) fn endpoint_config(group: &ClusterConfig, id: ReplicaId, incarnation: u32) -> EndpointConfig {
-    let offloads = group.offloads;
     let mut endpoint = EndpointConfig::new(group.replicas.clone(), id);
     endpoint.group = group.group;
     endpoint.config_hash = group.config_hash();
@@ -350,7 +345,7 @@ pub(crate) fn endpoint_config(group: &ClusterConfig, id: ReplicaId, incarnation:
     // The handshake supplies the peers' incarnations.
     endpoint.peer_incarnation = 0;
     endpoint.may_grow = true;
-    endpoint.offloads = offloads;
+    endpoint.offloads = group.offloads;
     endpoint.log_slots = group.log_slots;
     // A member must be able to forward any batch in its log, regardless of its own `mtu`.
     endpoint.payload_bytes_max = Some(endpoint.jumbo_room(usize::MAX));
@@ -369,19 +364,4 @@ pub(crate) fn replica_config(group: &ClusterConfig, me: ReplicaId, incarnation: 
     apply_timing(&mut replica, group);
     replica.vow_ns = if group.read_leases { replica.vow_ns_max.min(replica.leader_timeout_ns) } else { 0 };
     replica
-}
-
-/// Applies the settings that a reload can change.
-pub(super) fn apply_timing(replica: &mut ReplicaConfig, group: &ClusterConfig) {
-    const MS: u64 = 1_000_000;
-    let timeouts = &group.timeouts;
-    replica.batching = group.batching;
-    replica.commit_notice_delay_ns = timeouts.commit_notice_delay_ms * MS;
-    replica.heartbeat_ns = timeouts.heartbeat_interval_ms * MS;
-    replica.leader_timeout_ns = timeouts.leader_timeout_ms * MS;
-    replica.step_down_ns = 2 * timeouts.leader_timeout_ms * MS;
-    replica.view_change_timeout_ns = timeouts.leader_timeout_ms * MS;
-    replica.formation_timeout_ns = (10 * timeouts.leader_timeout_ms).max(3000) * MS;
-    replica.resend_ns = timeouts.resend_timeout_ms * MS;
-    replica.resend_max_ns = replica.resend_max_ns.max(replica.resend_ns);
 }

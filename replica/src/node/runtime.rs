@@ -1,4 +1,8 @@
-//! The thread of a node: it runs the driver, and executes the commands of the handles between its steps.
+//! A node's threads. They run the driver, execute the handles' commands between its steps, and shut it down.
+
+pub(super) mod notices;
+mod snapshot_probe;
+pub(super) mod watchdog;
 
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, TryLockError};
@@ -6,18 +10,19 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{oneshot, watch};
 
-use super::app_thread::AppThread;
-use super::driver::Driver;
-use super::driver::leadership_transfer::{POLL_INTERVAL, Shutdown, Transfer, TransferError};
-use super::driver::standby::Ended;
-use super::inspect::Task;
-use super::settings::ReloadError;
-use super::snapshot_probe::SnapshotProbe;
-use super::status::{Role, Status, Stopped};
-use super::watchdog::{STOP_TIMEOUTS, Watchdog};
-use crate::client::queue::{lock, set_owner_thread};
+use self::snapshot_probe::SnapshotProbe;
+use self::watchdog::{STOP_TIMEOUTS, Watchdog};
+use crate::client::queue::set_owner_thread;
 use crate::core::{MachineCall, hang_timeout_ns};
 use crate::machine::{StateMachine, panic_message};
+use crate::node::app_thread::AppThread;
+use crate::node::driver::Driver;
+use crate::node::driver::Task;
+use crate::node::driver::leadership_transfer::{POLL_INTERVAL, Shutdown, Transfer, TransferError};
+use crate::node::driver::standby::Ended;
+use crate::node::driver::watch::{Role, Status, Stopped};
+use crate::node::settings::ReloadError;
+use crate::util::lock;
 
 /// The maximum number of commands between two steps.
 const BURST: usize = 64;

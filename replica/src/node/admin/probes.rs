@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use super::metrics::Monitor;
 use super::safe_to_stop::{NotSafe, StopCheck};
-use super::status::Role;
-use super::status_client::{StatusClient, leader};
 use crate::client::session::Group;
+use crate::client::status_client::{StatusClient, leader};
+use crate::node::driver::watch::Role;
+use crate::node::metrics::Monitor;
 
 /// The result of [`Probes::health`].
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]

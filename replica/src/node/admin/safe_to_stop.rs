@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use electrode::types::OpNumber;
 
 use self::progress::ProgressCheck;
-use super::status_client::{RESPONSE_TIMEOUT, StatusClient, leader, voters};
+use crate::client::node_status::{Leaving, NodeStatus};
 use crate::client::session::random_id;
+use crate::client::status_client::{RESPONSE_TIMEOUT, StatusClient, leader, voters};
 use crate::core::status::{RoleName, Status};
-use crate::node::process::{Leaving, NodeStatus};
 use crate::wire::progress::ProgressReport;
 
 /// The pause between two rounds.
@@ -241,7 +241,7 @@ mod tests {
     fn unreachable_group_reports_no_leader() {
         // A socket that never responds.
         let unresponsive = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let config = crate::node::config::ClusterConfig::new(7, vec![unresponsive.local_addr().unwrap()]);
+        let config = crate::config::ClusterConfig::new(7, vec![unresponsive.local_addr().unwrap()]);
         let client = StatusClient::open(crate::client::session::Group::new(&config)).unwrap();
         let (statuses, reason) = StopCheck::default().wait(&client, None, Duration::ZERO).unwrap();
         assert_eq!((statuses, reason), (vec![None], Some(NotSafe::NoLeader)));

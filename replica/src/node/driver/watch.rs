@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::watch;
 
-use super::driver::DriverError;
+use super::DriverError;
 use crate::core::Replica;
 pub use crate::core::status::RoleName as Role;
 use crate::machine::StateMachine;
@@ -75,7 +75,7 @@ impl Watch {
     }
 
     /// Returns a subscription that has seen the current status.
-    pub(super) fn subscribe(&self) -> Self {
+    pub(crate) fn subscribe(&self) -> Self {
         let mut watch = self.clone();
         watch.status.mark_unchanged();
         watch

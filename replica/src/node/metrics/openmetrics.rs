@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use super::metrics::Metrics;
+use super::Metrics;
 use crate::core::MachineCall;
 use crate::core::reply_counters::Outcome;
 use crate::core::stages::Histogram;

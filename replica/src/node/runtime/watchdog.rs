@@ -11,22 +11,23 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::driver::local::Local;
-use super::driver::{Notice, NoticeCallback};
-use super::status::Stopped;
 use crate::client::calls::Calls;
 use crate::client::completions::complete_all;
-use crate::client::queue::{Queue, lock};
+use crate::client::queue::Queue;
 use crate::client::{Call, Reason};
+use crate::node::driver::local::Local;
+use crate::node::driver::watch::Stopped;
+use crate::node::driver::{Notice, NoticeCallback};
+use crate::util::lock;
 
 /// An idle event loop still runs twice in this time.
 const BLOCKED_AFTER: Duration = Duration::from_millis(200);
 /// A stop leaves blocked threads behind after this many hang timeouts.
-pub(super) const STOP_TIMEOUTS: u32 = 10;
+pub(crate) const STOP_TIMEOUTS: u32 = 10;
 
 /// The state that a node's handles share with its watchdog.
 #[derive(Debug)]
-pub(super) struct Timers {
+pub(crate) struct Timers {
     timeout: Duration,
     /// When each local read began. Dropping its sender fires its timeout.
     reads: Mutex<Vec<(Instant, oneshot::Sender<()>)>>,
@@ -61,7 +62,7 @@ impl Timers {
     }
 }
 
-pub(super) struct Watchdog {
+pub(crate) struct Watchdog {
     replica: u8,
     timers: Arc<Timers>,
     queue: Arc<Queue>,

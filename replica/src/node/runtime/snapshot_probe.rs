@@ -9,10 +9,10 @@ use std::task::Poll;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::driver::Driver;
 use crate::core::MachineCall;
 use crate::machine::{Image, StateMachine, panic_message};
 use crate::machine_id;
+use crate::node::driver::Driver;
 use crate::platform::lower_thread_priority;
 use crate::util::ChunkWriter;
 

@@ -1,0 +1,114 @@
+//! Assembles a node from an opened member, and starts its threads.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
+
+use electrode::types::ReplicaId;
+
+use crate::client::calls::Calls;
+use crate::client::session;
+use crate::machine::{Factory, StateMachine, guarded};
+use crate::node::admin::Admin;
+use crate::node::admin::probes::Probes;
+use crate::node::driver::watch::StatusPublisher;
+use crate::node::driver::{Hints, Notice, NoticeCallback};
+use crate::node::handle::RawNode;
+use crate::node::metrics::Monitor;
+use crate::node::names;
+use crate::node::runtime;
+use crate::node::runtime::notices::forward_notices;
+use crate::node::runtime::watchdog::{Timers, Watchdog};
+use crate::node::settings::{ReloadHook, SettingsSource};
+use crate::node::startup::open::{OpenError, Opened};
+
+/// The options of a [`Builder`](super::Builder) that take effect after the replica is open.
+#[derive(Default)]
+pub(crate) struct NodeOptions {
+    pub requests_max: Option<usize>,
+    pub timeout: Option<Duration>,
+    pub notices: Option<Box<NoticeCallback>>,
+    pub hints: Option<Hints>,
+    pub config_file: Option<PathBuf>,
+    pub on_reload: Option<Box<ReloadHook>>,
+    pub drop_privileges: bool,
+}
+
+/// Not generic, so that all applications share one copy of the replica. A debug build compiles it once, with this crate. Other
+/// builds compile it only where it is used.
+#[cfg_attr(debug_assertions, inline(never))]
+#[cfg_attr(not(debug_assertions), inline)]
+pub(super) fn start_boxed(
+    factory: Factory<Box<dyn StateMachine>>,
+    opened: Opened,
+    options: NodeOptions,
+    clients: session::Group,
+) -> Result<RawNode, OpenError> {
+    start(factory, opened, options, clients)
+}
+
+pub(super) fn start<M: StateMachine>(
+    factory: Factory<M>,
+    opened: Opened,
+    options: NodeOptions,
+    clients: session::Group,
+) -> Result<RawNode, OpenError> {
+    let (group, id, choice) =
+        (opened.options.group.clone(), ReplicaId(opened.options.id), opened.choice().clone());
+    let mut warnings = opened.warnings().to_vec();
+    if let Some(Err(error)) = opened.options.data_dir.as_deref().map(|dir| names::remember(&group, dir)) {
+        warnings.push(format!("cannot save the resolved member addresses: {error}"));
+    }
+    if opened.options.data_dir.is_some() {
+        warnings.extend(group.durability_warning().map(String::from));
+    }
+    // Logged now, because a repair of the data directory may explain a failure below.
+    warnings.iter().for_each(|warning| tracing::warn!(replica = id.0, "{warning}"));
+    tracing::info!("replica {id} on {}: {choice}", opened.endpoint().local_addr());
+    opened.keys().into_iter().for_each(|keys| tracing::info!("keys: {}", keys.summary()));
+    if options.drop_privileges {
+        electrode::privileges::drop_all()?;
+    }
+    let (mut notify, mut notice_thread) = (None, None);
+    if let Some(mut notices) = options.notices {
+        warnings.iter().for_each(|warning| _ = guarded(|| notices(Notice::Warning(warning))));
+        (notify, notice_thread) = Some(forward_notices(notices).map_err(OpenError::Thread)?).unzip();
+    }
+    let mut driver = guarded(|| opened.into_driver(factory)).map_err(OpenError::Panicked)??;
+    driver.set_hints(options.hints);
+    notify.clone().into_iter().for_each(|notify| driver.set_notice_callback(notify));
+
+    // The endpoint authenticates the packets of the node's own sessions, so they do without the client key.
+    let own = session::Group::new(&group)
+        .reading_at(group.follower_reads.then_some(id.index()))
+        .with_timeout(options.timeout.unwrap_or(clients.timeout()));
+    // By default, the requests of all members together fit into the leader's window.
+    let requests_max = options.requests_max.unwrap_or(group.window_ops() as usize / group.replicas.len());
+    let (publisher, status, watch) = StatusPublisher::new(id.0);
+    let local = driver.open_local(requests_max, Duration::from_micros(group.timeouts.busy_poll_us))?;
+    let (mut calls, timers) =
+        (Calls::new(own.clone(), id.index(), requests_max), Arc::new(Timers::new(own.timeout())));
+    calls.in_process = Some(id.index());
+    (local.calls, local.status) = (Some(Arc::new(Mutex::new(calls))), Some(publisher));
+    let watchdog =
+        Watchdog::new(id.0, local, Arc::clone(&timers), notify.map(|notify| Box::new(notify) as _));
+    let (queue, transport) = (Arc::clone(&local.consumer.queue), local.transport.clone());
+    driver.register_clients(own);
+    driver.register_clients(clients.clone());
+    // The clients now know the address that this member is bound to.
+    let clients = clients.with_local_member(id.index());
+
+    let (monitor, (commands, received)) = (Monitor::default(), mpsc::channel());
+    let probes = Probes::new(monitor.clone(), clients.clone(), id.index()).map_err(OpenError::Thread)?;
+    let admin = Admin { commands, queue, probes, timers, leaving: Arc::default() };
+    driver.set_monitor(monitor);
+    driver.set_leaving(Arc::clone(&admin.leaving));
+    driver.set_settings_source(SettingsSource::with_path(options.config_file, group));
+    driver.reloader.set_hook(options.on_reload);
+
+    let thread = std::thread::Builder::new().name(format!("standby-{id}"));
+    let thread = thread
+        .spawn(move || runtime::run(driver, received, &status, watchdog, notice_thread))
+        .map_err(OpenError::Thread)?;
+    Ok(RawNode::new(admin, watch, choice, (transport, clients), thread))
+}

@@ -1,0 +1,75 @@
+//! Closures that read the local state on the applying thread, between the replica's jobs.
+
+use std::any::Any;
+use std::task::Poll;
+
+use electrode::types::OpNumber;
+
+use crate::client::Reason;
+use crate::core::MachineCall;
+use crate::machine::StateMachine;
+
+/// Polled again after each slice of applied ops, until it is ready.
+pub(crate) type Task = Box<dyn FnMut(LocalState<'_>) -> Poll<()> + Send>;
+
+#[derive(Copy, Clone)]
+pub(crate) struct LocalState<'a> {
+    pub machine: &'a dyn StateMachine,
+    any: &'a dyn Any,
+    pub applied: u64,
+    pub is_loaded: bool,
+}
+
+impl<'a> LocalState<'a> {
+    pub fn new(machine: &'a impl StateMachine, applied: u64, is_loaded: bool) -> Self {
+        Self { machine, any: machine, applied, is_loaded }
+    }
+
+    pub fn downcast<S: 'static>(self) -> Result<&'a S, Reason> {
+        self.any.downcast_ref().or_else(|| self.machine.app_state()?.downcast_ref()).ok_or(Reason::Refused)
+    }
+}
+
+/// The closures that wait for the local state.
+#[derive(Default)]
+pub(crate) struct Tasks {
+    new: Vec<(Task, MachineCall)>,
+    waiting: Vec<(Task, MachineCall)>,
+    /// The applied op that the waiting tasks last saw, and whether the state was loaded.
+    seen: (OpNumber, bool),
+    /// Tasks added since then. Cancelled ones end when they are polled, so an idle state needs a poll now and then too.
+    added: usize,
+    /// Whether the last work was tasks. Tasks and jobs alternate.
+    ran_last: bool,
+}
+
+impl Tasks {
+    pub fn add(&mut self, task: Task, call: MachineCall) {
+        self.new.push((task, call));
+    }
+
+    /// Takes back the tasks that have run and are still pending.
+    pub fn requeue(&mut self, tasks: &mut Vec<(Task, MachineCall)>) {
+        self.waiting.append(tasks);
+    }
+
+    /// Decides whether the next slice runs tasks rather than a job of the replica.
+    pub fn take_turn(&mut self, state: (OpNumber, bool), has_job: bool) -> bool {
+        self.ran_last = self.are_due(state) && !(self.ran_last && has_job);
+        self.ran_last
+    }
+
+    pub fn are_due(&self, state: (OpNumber, bool)) -> bool {
+        !self.new.is_empty() || (!self.waiting.is_empty() && self.seen != state)
+    }
+
+    pub fn take_due(&mut self, state: (OpNumber, bool)) -> Vec<(Task, MachineCall)> {
+        self.added += self.new.len();
+        if std::mem::replace(&mut self.seen, state) == state && 2 * self.added < self.waiting.len() {
+            return std::mem::take(&mut self.new);
+        }
+        self.added = 0;
+        self.waiting.append(&mut self.new);
+        std::mem::take(&mut self.waiting)
+    }
+}
