@@ -1,4 +1,4 @@
-//! Fuzz targets for every parser of external input. They check properties beyond the absence of panics.
+//! Fuzz targets for the main parsers of external input. They check properties beyond the absence of panics.
 //!
 //! A [`Target`] takes an input and panics if a property is violated. There are three runners:
 //!

@@ -217,48 +217,32 @@ async fn accept(
             continue;
         };
         client_id += 1;
-        match Arc::clone(&slots).try_acquire_owned() {
-            Ok(slot) => {
-                let server = server.clone();
-                match accepted {
-                    Accepted::Tcp(stream) => {
-                        configure_socket(&stream);
-                        tokio::spawn(serve(
-                            stream.as_raw_fd(),
-                            stream,
-                            Some(AsFd::as_fd),
-                            server,
-                            client_id,
-                            slot,
-                        ));
-                    }
-                    Accepted::Tls(stream, certificate) => {
-                        configure_socket(&stream);
-                        let handshake = certificate.acceptor().accept(stream);
-                        tokio::spawn(async move {
-                            if let Ok(Ok(stream)) = timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await {
-                                serve(stream.get_ref().0.as_raw_fd(), stream, None, server, client_id, slot)
-                                    .await;
-                            }
-                        });
-                    }
-                    Accepted::Unix(stream) => drop(tokio::spawn(serve(
-                        stream.as_raw_fd(),
-                        stream,
-                        Some(AsFd::as_fd),
-                        server,
-                        client_id,
-                        slot,
-                    ))),
-                }
+        let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
+            let Ok(permit) = Arc::clone(&reject_slots).try_acquire_owned() else { continue };
+            match accepted {
+                Accepted::Tcp(stream) => drop(tokio::spawn(reject(stream, permit))),
+                Accepted::Unix(stream) => drop(tokio::spawn(reject(stream, permit))),
+                Accepted::Tls(..) => {}
             }
-            Err(_) => {
-                let Ok(permit) = Arc::clone(&reject_slots).try_acquire_owned() else { continue };
-                match accepted {
-                    Accepted::Tcp(stream) => drop(tokio::spawn(reject(stream, permit))),
-                    Accepted::Unix(stream) => drop(tokio::spawn(reject(stream, permit))),
-                    Accepted::Tls(..) => {}
-                }
+            continue;
+        };
+        let server = server.clone();
+        match accepted {
+            Accepted::Tcp(stream) => {
+                configure_socket(&stream);
+                tokio::spawn(serve(stream.as_raw_fd(), stream, Some(AsFd::as_fd), server, client_id, slot));
+            }
+            Accepted::Tls(stream, certificate) => {
+                configure_socket(&stream);
+                let handshake = certificate.acceptor().accept(stream);
+                tokio::spawn(async move {
+                    if let Ok(Ok(stream)) = timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await {
+                        serve(stream.get_ref().0.as_raw_fd(), stream, None, server, client_id, slot).await;
+                    }
+                });
+            }
+            Accepted::Unix(stream) => {
+                tokio::spawn(serve(stream.as_raw_fd(), stream, Some(AsFd::as_fd), server, client_id, slot));
             }
         }
     }
@@ -314,19 +298,9 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     client_id: u64,
     _slot: OwnedSemaphorePermit,
 ) {
-    let Context {
-        group,
-        transport,
-        budget,
-        pipeline_budget,
-        argument_bytes_max,
-        reply_budget,
-        scheduler,
-        closing,
-        shared,
-    } = server;
-    let mut remote = match Remote::open(group, shared.replica, reply_budget).await {
-        Ok(remote) => match &transport {
+    let shared = server.shared;
+    let mut remote = match Remote::open(server.group, shared.replica, server.reply_budget).await {
+        Ok(remote) => match &server.transport {
             Some(transport) => remote.with_local_transport(shared.replica, transport),
             None => remote,
         },
@@ -340,13 +314,13 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     shared.clients.fetch_add(1, Ordering::Relaxed);
     shared.served.fetch_add(1, Ordering::Relaxed);
     let client = Client::new(Arc::clone(&shared), client_id);
-    // A client that goes away, whenever it does, is no error.
-    let connection = Connection::new(stream, client, Pipeline::new(remote), budget).with_closing(closing);
-    let _ = connection
-        .with_read_ahead(pipeline_budget)
+    // An I/O error only ends this connection.
+    let _ = Connection::new(stream, client, Pipeline::new(remote), server.budget)
+        .with_closing(server.closing)
+        .with_read_ahead(server.pipeline_budget)
         .with_socket(socket)
-        .with_scheduler(scheduler)
-        .with_arguments_of(argument_bytes_max)
+        .with_scheduler(server.scheduler)
+        .with_arguments_of(server.argument_bytes_max)
         .serve()
         .await;
     shared.clients.fetch_sub(1, Ordering::Relaxed);

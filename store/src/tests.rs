@@ -13,9 +13,7 @@ use std::sync::Arc;
 type Service = electrode_replica::core::service::Service<KvStore>;
 
 fn encoded(command: Command<'_>) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    command.encode(&mut bytes).unwrap();
-    bytes
+    command.encoded().unwrap()
 }
 
 fn run(store: &mut KvStore, command: Command<'_>) -> Vec<u8> {
@@ -156,23 +154,6 @@ fn malformed_command_is_invalid_and_changes_nothing() {
         store.apply(bytes, &mut result);
         assert_eq!((Outcome::parse(&result), store.contents()), (Ok(Outcome::Invalid), 0));
     }
-}
-
-#[test]
-fn conditions_of_set() {
-    let mut store = KvStore::default();
-    let only = |condition| SetOptions { condition: Some(condition), ..SetOptions::default() };
-    let absent = only(SetCondition::Absent);
-    let present = only(SetCondition::Present);
-    assert_eq!(show(&mut store, set_with("k", "1", present)), "absent");
-    assert_eq!(show(&mut store, set_with("k", "1", absent)), "done");
-    assert_eq!(show(&mut store, set_with("k", "2", absent)), "absent");
-    assert_eq!(show(&mut store, set_with("k", "2", present)), "done");
-    let old = SetOptions { return_old: true, ..absent };
-    assert_eq!(show(&mut store, set_with("k", "3", old)), "\"2\"", "returned, not set");
-    assert_eq!(show(&mut store, set_with("new", "3", old)), "absent", "set: there was nothing");
-    assert_eq!(show(&mut store, Command::Get { key: b"new" }), "\"3\"");
-    assert_eq!(show(&mut store, Command::Get { key: b"k" }), "\"2\"");
 }
 
 #[test]

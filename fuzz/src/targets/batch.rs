@@ -1,10 +1,10 @@
 //! Fuzzes the parsing and applying of a Prepare's payload: [`batch::open`] and [`Service::apply`].
 
 use electrode::types::OpNumber;
-use paxos_demo::batch::{self, BATCH_HEADER_BYTES, BatchEntry};
+use electrode_replica::wire::batch::{self, BATCH_HEADER_BYTES, BatchEntry};
 use paxos_demo::service::Service;
-use paxos_demo::state_machine::{Command, KEPT_RESULT_BYTES_MAX, Outcome};
 use paxos_demo::store::scripting::ScriptCommand;
+use paxos_demo::store::{Command, KEPT_RESULT_BYTES_MAX, Outcome};
 
 use super::Target;
 use super::client_message::{check_command, check_outcome, commands};

@@ -1,12 +1,12 @@
 //! Fuzzes client datagrams and their contents: [`Packet::parse`], [`Command::parse`] and [`Outcome::parse`].
 
 use electrode::types::{OpNumber, ReplicaId, View};
-use paxos_demo::message::{
+use electrode_replica::wire::message::{
     self, CHANGE_VOTE_BYTES, ChangeReply, ChangeStatus, ChangeVote, ClientReply, ClientRequest, Fragment,
     FragmentAck, Packet, READ, ReadBatch, ReadBatchReply, ReplyStatus, SnapshotChunk, SnapshotRequest,
     encode_status_reply, encode_status_request,
 };
-use paxos_demo::state_machine::{Command, Expiry, Outcome, SetCondition, SetOptions, Strings, Watched};
+use paxos_demo::store::{Command, Expiry, Outcome, SetCondition, SetOptions, Strings, Watched};
 
 use super::Target;
 use crate::memory::bounded;

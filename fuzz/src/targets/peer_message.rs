@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use electrode::types::{OpNumber, View};
 use electrode_replica::core::Voters;
-use paxos_demo::codec::{self, MESSAGE_BYTES_MAX};
-use paxos_demo::message::{Packet, TAG_PEER};
-use paxos_demo::peer::{PeerMessage, Refusal, ViewStart, Vote};
+use electrode_replica::wire::codec::{self, MESSAGE_BYTES_MAX};
+use electrode_replica::wire::message::{Packet, TAG_PEER};
+use electrode_replica::wire::peer::{PeerMessage, Refusal, ViewStart, Vote};
 
 use super::Target;
 use crate::memory::bounded;

@@ -3,9 +3,9 @@
 //! The first two bytes control the chunking: a seed and the maximum chunk length.
 
 use fastrand::Rng;
-use paxos_demo::resp::command;
-use paxos_demo::resp::wire::{self, Progress, Protocol, ProtocolError, Reply};
-use paxos_demo::state_machine::Command;
+use paxos_demo::redis::command;
+use paxos_demo::redis::wire::{self, Progress, Protocol, ProtocolError, Reply};
+use paxos_demo::store::Command;
 
 use super::Target;
 use crate::memory::bounded;

@@ -4,10 +4,10 @@
 //! digest of the key-value pairs.
 
 use electrode::types::OpNumber;
-use paxos_demo::batch::BatchEntry;
-use paxos_demo::digest::Chain;
+use electrode_replica::digest::Chain;
+use electrode_replica::wire::batch::BatchEntry;
 use paxos_demo::service::Service;
-use paxos_demo::state_machine::KvStore;
+use paxos_demo::store::KvStore;
 
 use super::Target;
 use super::client_message::commands;

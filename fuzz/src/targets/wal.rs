@@ -11,10 +11,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, View};
-use paxos_demo::log::LogEntry;
-use paxos_demo::storage::disk::Stepper;
-use paxos_demo::storage::files::{Files, SimFiles};
-use paxos_demo::storage::{self, Opened, STATE_FILE, StorageError};
+use electrode_replica::core::log::LogEntry;
+use electrode_replica::storage::disk::Stepper;
+use electrode_replica::storage::files::{Files, SimFiles};
+use electrode_replica::storage::{self, Opened, STATE_FILE, StorageError};
 
 use super::Target;
 use crate::memory::bounded;

@@ -233,7 +233,7 @@ impl Client {
 
 fn unknown(name: &str) -> Refusal {
     match UNSUPPORTED.iter().find(|(_, names)| names.split(' ').any(|candidate| candidate == name)) {
-        Some((data_type, _)) => Refusal::Said(format!(
+        Some((data_type, _)) => Refusal::formatted(format!(
             "ERR unknown command '{name}': {data_type} are not supported, this store has strings only. For other \
              types, write your own state machine (docs/library.md)"
         )),

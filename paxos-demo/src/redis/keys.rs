@@ -69,7 +69,7 @@ async fn scan(
             let next = values.next().and_then(|next| next.try_into().ok()).map_or(0, u64::from_le_bytes);
             Ok((next, values.map(|key| database_of(key).1.to_vec()).collect()))
         }
-        Ok(Outcome::Failure(failure)) => Err(Refusal::Said(format!("ERR {failure}"))),
+        Ok(Outcome::Failure(failure)) => Err(Refusal::formatted(format!("ERR {failure}"))),
         _ => Err(Refusal::Plain("ERR the group's response does not match this command")),
     }
 }

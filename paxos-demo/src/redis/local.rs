@@ -227,7 +227,7 @@ impl Client {
                 }
                 [option, ..] => {
                     let option = printable(option);
-                    return Err(Refusal::Said(format!("ERR Syntax error in HELLO option '{option}'")));
+                    return Err(Refusal::formatted(format!("ERR Syntax error in HELLO option '{option}'")));
                 }
             };
         }
@@ -252,7 +252,7 @@ impl Client {
     /// As in Redis, any password is accepted if none is configured.
     fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Result<Reply, Refusal> {
         let is_valid = self.shared.passwords.has(password);
-        if !is_valid.map_err(|error| Refusal::Said(format!("ERR {error}")))? || user != USER {
+        if !is_valid.map_err(|error| Refusal::formatted(format!("ERR {error}")))? || user != USER {
             return Err(Refusal::Plain("WRONGPASS invalid username-password pair or user is disabled."));
         }
         self.is_authenticated = true;
@@ -265,7 +265,7 @@ impl Client {
             ("setinfo", [attribute, value]) => {
                 let attribute = lower(attribute);
                 if !matches!(attribute.as_str(), "lib-name" | "lib-ver") {
-                    return Err(Refusal::Said(format!(
+                    return Err(Refusal::formatted(format!(
                         "ERR Unrecognized option '{}'",
                         printable(attribute.as_bytes())
                     )));
@@ -273,7 +273,7 @@ impl Client {
                 if !value.iter().all(u8::is_ascii_graphic) {
                     let text =
                         format!("ERR {attribute} cannot contain spaces, newlines or special characters.");
-                    return Err(Refusal::Said(text));
+                    return Err(Refusal::formatted(text));
                 }
                 Reply::OK
             }
@@ -287,7 +287,7 @@ impl Client {
             ("id", []) => Reply::Integer(self.id as i64),
             ("setinfo" | "setname" | "getname" | "id", _) => {
                 let text = format!("ERR wrong number of arguments for 'client|{subcommand}' command");
-                return Err(Refusal::Said(text));
+                return Err(Refusal::formatted(text));
             }
             _ => return Err(unknown_subcommand("CLIENT", subcommand)),
         })
@@ -328,7 +328,7 @@ pub(super) fn time(now: Duration) -> Reply {
 
 fn unknown_subcommand(command: &str, subcommand: &str) -> Refusal {
     let subcommand = printable(subcommand.as_bytes());
-    Refusal::Said(format!("ERR unknown subcommand '{subcommand}'. Try {command} HELP."))
+    Refusal::formatted(format!("ERR unknown subcommand '{subcommand}'. Try {command} HELP."))
 }
 
 fn lower(bytes: &[u8]) -> String {

@@ -50,7 +50,8 @@ pub fn split_shebang(source: &[u8]) -> (&[u8], &[u8]) {
 /// Checks the syntax of a script.
 pub fn check(source: &[u8]) -> Result<(), Refusal> {
     let lua = Lua::new_with(StdLib::NONE, LuaOptions::default());
-    lua.and_then(|lua| compile(&lua, source).map(drop)).map_err(|error| Refusal::Said(error_text(&error)))
+    lua.and_then(|lua| compile(&lua, source).map(drop))
+        .map_err(|error| Refusal::formatted(error_text(&error)))
 }
 
 /// Compiles source text. Bytecode is rejected, because Lua does not verify it.

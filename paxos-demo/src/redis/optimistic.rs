@@ -90,7 +90,7 @@ fn check_limits(attempt: &Attempt, discovery_runs: u32) -> Result<(), Refusal> {
     } else if needs.listings.len() > LISTINGS_MAX {
         Err(Refusal::limit_exceeded(format_args!("list keys by {LISTINGS_MAX} patterns")))
     } else if !needs.listings.is_empty() && (*conflicts >= SLOW_CONFLICTS_MAX || discovery_runs >= runs_max) {
-        Err(Refusal::Said(format!(
+        Err(Refusal::formatted(format!(
             "TRYAGAIN concurrent writes changed the listed keys, and the limit of {} runs is reached; nothing was applied",
             if discovery_runs >= runs_max { runs_max } else { SLOW_CONFLICTS_MAX }
         )))

@@ -90,7 +90,7 @@ fn parse_expire_condition(args: &[&[u8]]) -> Result<Option<ExpiryCondition>, Ref
             b"LT" => Earlier,
             _ => {
                 let arg = super::outcome::printable(arg);
-                return Err(Refusal::Said(format!("ERR Unsupported option {arg}")));
+                return Err(Refusal::formatted(format!("ERR Unsupported option {arg}")));
             }
         };
         condition = Some(match (condition, next) {
@@ -154,7 +154,7 @@ pub(super) const SYNTAX: Refusal = Refusal::Plain("ERR syntax error");
 pub(super) const NOT_AN_INTEGER: Refusal = Refusal::Plain("ERR value is not an integer or out of range");
 
 fn invalid_expiry(command: &str) -> Refusal {
-    Refusal::Said(format!("ERR invalid expire time in '{command}' command"))
+    Refusal::formatted(format!("ERR invalid expire time in '{command}' command"))
 }
 
 #[cfg(test)]

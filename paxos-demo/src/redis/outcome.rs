@@ -49,14 +49,20 @@ pub enum Refusal {
 
 impl From<CommandError> for Refusal {
     fn from(error: CommandError) -> Self {
-        Self::Said(format!("ERR {error}"))
+        Self::formatted(format!("ERR {error}"))
     }
 }
 
 impl Refusal {
+    pub(super) fn formatted(message: String) -> Self {
+        Self::Said(message)
+    }
+
     /// Returns the error for an optimistic execution that exceeds `limit`.
     pub(super) fn limit_exceeded(limit: std::fmt::Arguments<'_>) -> Self {
-        Self::Said(format!("ERR limit exceeded: scripts and transactions may {limit}; nothing was applied"))
+        Self::formatted(format!(
+            "ERR limit exceeded: scripts and transactions may {limit}; nothing was applied"
+        ))
     }
 
     pub(super) fn starts_with(&self, prefix: &str) -> bool {

@@ -176,8 +176,8 @@ impl Pipeline {
     }
 
     pub(super) async fn request_encoded(&mut self, bytes: &[u8]) -> Result<Vec<u8>, Refusal> {
-        self.remote.group().check(bytes).map_err(|error| Refusal::Said(format!("ERR {error}")))?;
-        self.remote.request(bytes).await.map_err(|error| Refusal::Said(error_text(&error)))
+        self.remote.group().check(bytes).map_err(|error| Refusal::formatted(format!("ERR {error}")))?;
+        self.remote.request(bytes).await.map_err(|error| Refusal::formatted(error_text(&error)))
     }
 
     /// Whether the group takes a [`ScriptCommand`]. This tries a read, because the refusal of a write can stay in doubt until its timeout.

@@ -88,7 +88,7 @@ pub struct Remote {
     pub(super) other_clients: Vec<Presence>,
 }
 
-// Released as unwind safe. The timer and the local transport would remove these auto traits.
+// The released API is unwind safe. The timer and the local transport would remove these auto traits.
 impl std::panic::UnwindSafe for Remote {}
 impl std::panic::RefUnwindSafe for Remote {}
 

@@ -196,7 +196,7 @@ impl Sandbox {
 
     pub fn set(&mut self, key: &[u8], value: &[u8], deadline_ms: Option<u64>) -> Result<(), Refusal> {
         match self.apply(set_command(key, value, deadline_ms), Shape::Ok, "set")? {
-            Reply::Error(text) => Err(Refusal::Said(text)),
+            Reply::Error(text) => Err(Refusal::formatted(text)),
             _ => Ok(()),
         }
     }
@@ -309,7 +309,7 @@ impl Sandbox {
         let (mut all, mut cursor) = (others.cloned().map(Reply::Bulk).collect::<Vec<_>>(), from);
         loop {
             let step = self.store.scan(database, cursor, SCAN_COUNT_MIN, pattern, usize::MAX);
-            let (next, keys) = step.map_err(|failure| Refusal::Said(format!("ERR {failure}")))?;
+            let (next, keys) = step.map_err(|failure| Refusal::formatted(format!("ERR {failure}")))?;
             let keys = keys.into_iter().filter(|key| is_before_end(cursor_of(key)));
             all.extend(keys.map(|key| Reply::Bulk(database_of(key).1.to_vec())));
             if next == 0 || !is_before_end(next) {

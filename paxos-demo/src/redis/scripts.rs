@@ -54,7 +54,8 @@ pub(super) async fn prepare(
 
 /// Validates the shebang line, and returns `false` if it has the flag `no-writes`.
 fn may_write(source: &[u8]) -> Result<bool, Refusal> {
-    let error = |message: &str, word: &[u8]| Refusal::Said(format!("ERR {message}: {}", printable(word)));
+    let error =
+        |message: &str, word: &[u8]| Refusal::formatted(format!("ERR {message}: {}", printable(word)));
     let mut words =
         lua::split_shebang(source).0.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
     if let Some(engine) = words.next().filter(|engine| *engine != b"#!lua") {

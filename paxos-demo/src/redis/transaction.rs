@@ -68,7 +68,7 @@ impl Transaction {
             self.bytes += bytes + ITEM_OVERHEAD_BYTES;
             if self.bytes > self.bytes_max {
                 self.abort();
-                return Err(Refusal::Said(format!(
+                return Err(Refusal::formatted(format!(
                     "ERR a transaction is limited to {} bytes",
                     self.bytes_max
                 )));

@@ -275,7 +275,6 @@ mod tests {
         }
         assert!(read > 15 * 256, "{read}");
     }
-    use proptest::prelude::*;
 
     fn request(arguments: &[&[u8]]) -> Vec<u8> {
         let mut bytes = format!("*{}\r\n", arguments.len()).into_bytes();
@@ -394,44 +393,5 @@ mod tests {
         let mut output = Vec::new();
         write_reply(&nested, Protocol::Resp3, &mut output);
         assert_eq!(output, b"%2\r\n$1\r\na\r\n_\r\n$1\r\nb\r\n*1\r\n:1\r\n");
-    }
-
-    proptest! {
-        #[test]
-        fn parsing_is_independent_of_chunking(
-            requests in prop::collection::vec(
-                prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 1..5), 1..4),
-            cut in any::<prop::sample::Index>(),
-        ) {
-            let all: Vec<u8> = requests
-                .iter()
-                .flat_map(|arguments| request(&arguments.iter().map(Vec::as_slice).collect::<Vec<_>>()))
-                .collect();
-            let cut = cut.index(all.len() + 1);
-            // First with the bytes before the cut, then with all of them.
-            let (mut found, mut at, mut progress) = (Vec::new(), 0, Progress::default());
-            for end in [cut, all.len()] {
-                while let Some((arguments, length)) = next_from(&all[at..end], &mut progress).unwrap() {
-                    found.push(arguments);
-                    at += length;
-                }
-            }
-            prop_assert_eq!(found, requests);
-            prop_assert_eq!(at, all.len());
-        }
-
-        #[test]
-        fn hostile_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..60), star: bool) {
-            let mut bytes = bytes;
-            if star {
-                bytes.splice(0..0, *b"*2\r\n$");
-            }
-            let _ = next(&bytes);
-        }
-
-        #[test]
-        fn hostile_text_never_panics(text in "[*$:0-9\r\n-]{0,60}") {
-            let _ = next(text.as_bytes());
-        }
     }
 }

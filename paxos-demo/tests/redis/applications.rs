@@ -20,10 +20,6 @@ const DELETE: &str = "local cursor, deleted = '0', 0
     until cursor == '0'
     return deleted";
 
-fn connect(cluster: &Cluster, id: usize) -> Redis {
-    Redis::connect(cluster.resp_address(id).unwrap())
-}
-
 /// Views can change, but requests do not time out.
 fn on_disk() -> Cluster {
     let mut spec = spec();

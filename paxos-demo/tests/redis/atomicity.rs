@@ -1,7 +1,7 @@
 //! Each request or transaction executes completely or not at all, independently of the rest of its pipeline.
 
 use super::{Redis, clients, cluster, common, request};
-use paxos_demo::resp::wire::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX};
+use paxos_demo::redis::wire::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX};
 
 /// Closing the connection would make the client resend requests that were already executed.
 #[test]

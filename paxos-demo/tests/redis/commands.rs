@@ -208,6 +208,9 @@ fn pipelined_requests_execute_in_order() {
     for (n, expected) in expected.iter().enumerate() {
         assert_eq!(&client.reply(), expected, "reply {n}");
     }
+    client.send(b"ECHO last\r\nQUIT\r\nPING\r\n");
+    assert_eq!([client.reply(), client.reply()], ["last", "+OK"]);
+    assert!(client.is_closed());
 }
 
 #[test]

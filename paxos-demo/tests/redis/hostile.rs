@@ -1,17 +1,13 @@
 //! Misbehaving clients must not stall the replica or exhaust its memory.
 
-use super::{Redis, cluster, common, request};
+use super::{Redis, cluster, common, connect, request};
 use paxos_demo::cluster::Cluster;
-use paxos_demo::resp::INPUT_BYTES_MAX;
-use paxos_demo::resp::wire::{ARGUMENT_BYTES_MAX, LINE_BYTES_MAX};
+use paxos_demo::redis::INPUT_BYTES_MAX;
+use paxos_demo::redis::wire::{ARGUMENT_BYTES_MAX, LINE_BYTES_MAX};
 use socket2::SockRef;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
-
-fn connect(cluster: &Cluster) -> Redis {
-    Redis::connect(cluster.resp_address(0).unwrap())
-}
 
 fn memory_kib(cluster: &Cluster) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(0).unwrap())).unwrap();
@@ -30,28 +26,28 @@ fn protocol_error_closes_connection() {
         (b"*1\r\n+PING\r\n", "-ERR Protocol error: expected '$', got '+'"),
         (&line, "-ERR Protocol error: too big bulk count string"),
     ] {
-        let mut client = connect(&cluster);
+        let mut client = connect(&cluster, 0);
         // Earlier requests are still answered.
         client.send(&[&request(&[b"PING"]), bytes].concat());
         assert_eq!(client.reply(), "+PONG");
         assert_eq!(client.reply(), expected);
         assert!(client.is_closed());
     }
-    let mut client = connect(&cluster);
+    let mut client = connect(&cluster, 0);
     client.send(&vec![b'x'; LINE_BYTES_MAX + 1]);
     assert_eq!(client.reply(), "-ERR Protocol error: too big inline request");
-    assert_eq!(connect(&cluster).call(&["PING"]), "+PONG");
+    assert_eq!(connect(&cluster, 0).call(&["PING"]), "+PONG");
 }
 
 #[test]
 fn partial_request_has_no_effect() {
     let cluster = cluster();
     let whole = request(&[b"SET", b"half", &[b'v'; 500]]);
-    let mut clients: Vec<Redis> = (0..20).map(|_| connect(&cluster)).collect();
+    let mut clients: Vec<Redis> = (0..20).map(|_| connect(&cluster, 0)).collect();
     for (client, cut) in clients.iter_mut().zip((0..).step_by(27)) {
         client.send(&whole[..cut]);
     }
-    let mut other = connect(&cluster);
+    let mut other = connect(&cluster, 0);
     assert_eq!(other.call(&["SET", "whole", "v"]), "+OK");
     assert_eq!(other.call(&["EXISTS", "half", "whole"]), ":1", "half a request does nothing");
     for (n, (client, cut)) in clients.iter_mut().zip((0..).step_by(27)).enumerate() {
@@ -84,7 +80,7 @@ fn unfinished_requests_share_a_budget() {
         }
     }
     // Small requests need no budget.
-    let mut client = connect(&cluster);
+    let mut client = connect(&cluster, 0);
     assert_eq!(client.call(&["SET", "k", "v"]), "+OK");
     let grown = memory_kib(&cluster).saturating_sub(before);
     let bound = (INPUT_BYTES_MAX >> 10) as u64 * 3;
@@ -106,7 +102,7 @@ fn unfinished_requests_share_a_budget() {
     assert!(rejected > 0, "{finished} were served, more than the budget");
     assert_eq!(client.call(&["GET", "k"]), "v");
     common::wait_for("the budget to be free again", || {
-        let mut client = connect(&cluster);
+        let mut client = connect(&cluster, 0);
         client.send(&request(&[b"ECHO", &vec![b'y'; ARGUMENT_BYTES_MAX]]));
         (client.reply().len() == ARGUMENT_BYTES_MAX).then_some(())
     });
@@ -131,7 +127,7 @@ fn unread_replies_use_bounded_memory() {
         }
         streams.push(stream);
     }
-    let mut client = connect(&cluster);
+    let mut client = connect(&cluster, 0);
     for n in 1..=100 {
         assert_eq!(client.call(&["INCR", "n"]), format!(":{n}"));
     }
@@ -143,7 +139,7 @@ fn unread_replies_use_bounded_memory() {
 #[test]
 fn unread_replies_do_not_block_other_clients() {
     let cluster = cluster();
-    let mut client = connect(&cluster);
+    let mut client = connect(&cluster, 0);
     let (long, short) = ("v".repeat(1 << 20), "v".repeat(10_000));
     for (key, value) in [("a", &long), ("b", &long), ("short", &short)] {
         assert_eq!(client.call(&["SET", key, value]), "+OK");
@@ -178,9 +174,9 @@ fn disconnected_clients_are_cleaned_up() {
         let _ = stream.write_all(&requests);
     }
     common::wait_for("all connections to be gone", || {
-        let mut client = connect(&cluster);
+        let mut client = connect(&cluster, 0);
         let info = client.call(&["INFO"]);
         info.contains("connected_clients:1\r\n").then_some(())
     });
-    assert_eq!(connect(&cluster).call(&["PING"]), "+PONG");
+    assert_eq!(connect(&cluster, 0).call(&["PING"]), "+PONG");
 }

@@ -1,6 +1,6 @@
 //! Values of up to 1 MiB, on both backends, while the leader dies.
 
-use super::{Redis, common};
+use super::{Redis, common, connect};
 use common::{free_ports, loopback, privileged, start, wait_for};
 use paxos_demo::cluster::{Cluster, Spec};
 use std::net::TcpStream;
@@ -23,7 +23,6 @@ fn call_with_retry(client: &mut Redis, arguments: &[&str]) -> String {
 fn store_and_read_back(mut spec: Spec) {
     spec.resp_port = Some(free_ports(3));
     let mut cluster: Cluster = start(spec);
-    let connect = |cluster: &Cluster, id| Redis::connect(cluster.resp_address(id).unwrap());
     let [mut leader, mut b, mut c] = [0, 1, 2].map(|id| connect(&cluster, id));
     let (big, other) = (value(1, MIB), value(2, MIB));
     // Through the leader and through a follower, read by the others.

@@ -1,4 +1,4 @@
-"""A client of libraries.rs: makes rounds until its input ends, and says of each whether the limiter let it pass."""
+"""A client for libraries.rs. It runs rounds until its input ends, and prints whether the rate limiter admitted each."""
 
 import select
 import sys

@@ -6,9 +6,9 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use paxos_demo::linearize::number::{Answer, Request};
-use paxos_demo::linearize::transaction::{NumberKeys, Transaction};
-use paxos_demo::linearize::{BUDGET, Operation, check};
+use paxos_demo::simulate::linearize::number::{Answer, Request};
+use paxos_demo::simulate::linearize::transaction::{NumberKeys, Transaction};
+use paxos_demo::simulate::linearize::{BUDGET, Operation, check};
 use redis::{Commands, Connection, ExistenceCheck, Script, SetExpiry, SetOptions};
 
 use super::common::{StopOnDrop, TIMEOUT, free_ports, loopback, start, wait_for};

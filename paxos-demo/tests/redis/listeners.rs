@@ -17,7 +17,7 @@ use paxos_demo::redis::listeners::{Limits, Listeners, UnixSocket};
 use paxos_demo::redis::local::{Client, Shared};
 use paxos_demo::redis::pipeline::Pipeline;
 use paxos_demo::redis::remote::{Remote, ReplyBudget};
-use paxos_demo::session::Group;
+use paxos_demo::store::session::Group;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 

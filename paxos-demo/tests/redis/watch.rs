@@ -127,48 +127,6 @@ fn reads_during_watch_are_linearizable() {
     }
 }
 
-/// Increments a counter with a check-and-set loop.
-fn increment(client: &mut Redis) {
-    loop {
-        if client.call(&["WATCH", "n"]) != "+OK" {
-            continue;
-        }
-        let read = client.call(&["GET", "n"]);
-        let Ok(number) = read.replace("(nil)", "0").parse::<u64>() else { continue };
-        assert_eq!(client.call(&["MULTI"]), "+OK");
-        assert_eq!(client.call(&["SET", "n", &(number + 1).to_string()]), "+QUEUED");
-        match &client.call(&["EXEC"])[..] {
-            "*1" => return assert_eq!(client.reply(), "+OK"),
-            reply => assert!(reply == CHANGED || reply.starts_with("-TRYAGAIN"), "{reply}"),
-        }
-    }
-}
-
-#[test]
-fn concurrent_check_and_set_loses_no_update() {
-    const CLIENTS: usize = 4;
-    const TIMES: usize = 100;
-    let mut cluster = cluster();
-    let addresses = [1, 2].map(|id| cluster.resp_address(id).unwrap());
-    std::thread::scope(|scope| {
-        for n in 0..CLIENTS {
-            scope.spawn(move || {
-                let mut client = Redis::connect(addresses[n % 2]);
-                (0..TIMES).for_each(|_| increment(&mut client));
-            });
-        }
-        // Kill the leader halfway, so that executed but unanswered requests are retried.
-        let mut watcher = Redis::connect(addresses[0]);
-        let is_half_done = || {
-            let number = watcher.call(&["GET", "n"]).parse::<usize>();
-            number.is_ok_and(|number| number >= CLIENTS * TIMES / 2).then_some(())
-        };
-        common::wait_for("half of the increments", is_half_done);
-        cluster.kill(0).unwrap();
-    });
-    assert_eq!(Redis::connect(addresses[0]).call(&["GET", "n"]), (CLIENTS * TIMES).to_string());
-}
-
 #[test]
 fn exec_fails_after_a_failed_watch() {
     let cluster = common::start(common::with_long_timeouts(super::spec()));

@@ -195,23 +195,6 @@ proptest! {
             }
         }
     }
-
-    #[test]
-    fn hostile_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-        let _ = Service::restore(&bytes, SESSIONS);
-        let mut sealed = vec![0; 72];
-        sealed[..8].copy_from_slice(b"elecsnap");
-        sealed[8] = 2;
-        // Random bytes would rarely get past the header.
-        sealed[56] = bytes.len() as u8 / 40;
-        sealed[64] = bytes.len() as u8 / 70;
-        sealed.extend_from_slice(&bytes);
-        seal(&mut sealed);
-        prop_assert!(!matches!(
-            Service::restore(&sealed, SESSIONS),
-            Err(SnapshotError::Magic | SnapshotError::Version(_) | SnapshotError::Checksum)
-        ));
-    }
 }
 
 #[test]

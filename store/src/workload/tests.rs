@@ -154,11 +154,7 @@ fn open_loop_avoids_coordinated_omission() {
         // The first probe waits for a sixteenth of this.
         (config.timeouts.client_retry_ms, config.timeouts.request_timeout_ms) = (1600, 10_000);
         let replica = FakeReplica::start(socket, &config, lost);
-        let outcome = drive_load(
-            &config,
-            Load { clients: 1, payload_bytes: 64, rate, reads: None, apart: false, together: 1, keys: None },
-            1000,
-        );
+        let outcome = drive_load(&config, Load { rate, ..Load::closed(1, 64) }, 1000);
         assert_eq!((outcome.errors, outcome.error_samples), (0, vec![]));
         replica.stop();
         outcome.latency.count_between(50_000_000, u64::MAX)
@@ -173,8 +169,7 @@ fn open_loop_avoids_coordinated_omission() {
 fn window_end(rate: Option<f64>, waiting_ms: [u64; 3], latencies_ms: &[u64]) -> Outcome {
     let ([_socket], config) = sockets();
     let (group, control) = (Group::new(&config), Control::default());
-    let load =
-        Load { clients: 4, payload_bytes: 8, rate, reads: None, apart: false, together: 1, keys: None };
+    let load = Load { rate, ..Load::closed(4, 8) };
     let mut run = Run::new(&group, load, &control);
     let start = Instant::now();
     run.window_start = Some(start);
@@ -225,10 +220,7 @@ fn response_received_with_phase_change_is_measured() {
 
 #[test]
 fn only_single_closed_loop_session_busy_polls() {
-    let busy_polls = |clients, rate| {
-        Load { clients, payload_bytes: 8, rate, reads: None, apart: false, together: 1, keys: None }
-            .is_single_closed_loop()
-    };
+    let busy_polls = |clients, rate| Load { rate, ..Load::closed(clients, 8) }.is_single_closed_loop();
     assert!(busy_polls(1, None));
     assert!(!busy_polls(2, None) && !busy_polls(1, Some(10.0)));
 }
@@ -301,34 +293,6 @@ fn values_that_the_store_cannot_hold_are_refused() {
         |payload_bytes| run(socket.try_clone().unwrap(), &group, Load::closed(1, payload_bytes), &control);
     assert!(try_size(max).is_ok());
     assert!(matches!(try_size(max + 1), Err(LoadError::TooLong(_))));
-}
-
-/// How fast the generator is: `cargo test --release -p paxos-demo --lib generator_speed -- --ignored --nocapture`
-#[test]
-#[ignore = "a figure, not a test"]
-fn generator_speed() {
-    // Time on a CPU of the calling thread: the fake replica is not to be counted.
-    let cpu_ns = || -> u64 {
-        let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap();
-        text.split_whitespace().next().unwrap().parse().unwrap()
-    };
-    for clients in [1, 16, 64] {
-        let ([socket], config) = sockets();
-        let replica = FakeReplica::start(socket, &config, |_| Action::Serve);
-        let (group, control) = (Group::new(&config), Control::default());
-        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let ns = std::thread::scope(|scope| {
-            let run = scope.spawn(|| {
-                let outcome = run(socket, &group, Load::closed(clients, 64), &control).unwrap();
-                cpu_ns() / outcome.checked
-            });
-            std::thread::sleep(Duration::from_secs(2));
-            control.enter(Phase::Drain);
-            run.join().unwrap()
-        });
-        replica.stop();
-        eprintln!("{clients} clients: {ns} ns of CPU a request, sockets included");
-    }
 }
 
 #[test]

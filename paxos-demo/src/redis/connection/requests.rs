@@ -16,7 +16,7 @@ use crate::redis::wire::{Reply, short_request};
 use crate::redis::{keys, scripts};
 
 fn not_in_multi(name: &str) -> Refusal {
-    Refusal::Said(format!("ERR {} inside MULTI is not allowed", name.to_ascii_uppercase()))
+    Refusal::formatted(format!("ERR {} inside MULTI is not allowed", name.to_ascii_uppercase()))
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
@@ -40,7 +40,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let (command, shape) = translate(&prefixed)?;
         self.pipeline
             .add(entry.name.into(), &in_database(self.client.database, command), shape)
-            .map_err(Refusal::Said)
+            .map_err(Refusal::formatted)
     }
 
     /// Answers or queues a request. Returns `false` if the connection must close.
@@ -169,7 +169,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             ("unwatch", Some(transaction)) => return transaction.answered(Reply::OK),
             (_, transaction) => {
                 let without_multi =
-                    || Refusal::Said(format!("ERR {} without MULTI", name.to_ascii_uppercase()));
+                    || Refusal::formatted(format!("ERR {} without MULTI", name.to_ascii_uppercase()));
                 let transaction = transaction.take().ok_or_else(without_multi)?;
                 let (previous_database, watched) = (transaction.database, std::mem::take(&mut self.watched));
                 let result = match name {
@@ -200,7 +200,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Makes the next EXEC fail if any of `keys` changes.
     async fn watch(&mut self, keys: Args<'_>) -> Result<(), Refusal> {
         if self.watched.keys.len() + keys.len() > WATCHED_MAX {
-            return Err(Refusal::Said(format!("ERR a connection can watch at most {WATCHED_MAX} keys")));
+            return Err(Refusal::formatted(format!("ERR a connection can watch at most {WATCHED_MAX} keys")));
         }
         let keys = PrefixedArgs::new(self.client.database, KeyPositions::All, keys);
         optimistic::watch(&mut self.pipeline, &keys.get(), &mut self.watched.keys).await.map(drop)

@@ -1,8 +1,8 @@
 -- Patterns, and the libraries that Redis adds to Lua.
-local ask, readonly, null, taint = ...
+local call_native, readonly, null, taint = ...
 local select, type, unpack, concat, sub, floor = select, type, unpack, table.concat, string.sub, math.floor
 
--- Patterns. `ask('find', text, pattern, offset, how)` returns where the first match begins and ends, and its captures.
+-- Patterns. `call_native('find', text, pattern, offset, mode)` returns where the first match begins and ends, and its captures.
 local strings = {}
 
 local function offset(text, from)
@@ -17,11 +17,11 @@ local function captures(text, first, last, ...)
 end
 
 function strings.find(text, pattern, from, plain)
-    return ask('find', text, pattern, offset(text .. '', from), plain and 'plain' or 'find')
+    return call_native('find', text, pattern, offset(text .. '', from), plain and 'plain' or 'find')
 end
 
 function strings.match(text, pattern, from)
-    return captures(text, ask('find', text, pattern, offset(text .. '', from), 'match'))
+    return captures(text, call_native('find', text, pattern, offset(text .. '', from), 'match'))
 end
 
 function strings.gmatch(text, pattern)
@@ -31,7 +31,7 @@ function strings.gmatch(text, pattern)
         at = math.max(first, last)
         return captures(text, first, last, ...)
     end
-    return function() return pass(ask('find', text, pattern, at, 'unanchored')) end
+    return function() return pass(call_native('find', text, pattern, at, 'unanchored')) end
 end
 
 local function replacement(by, whole, ...)
@@ -39,7 +39,7 @@ local function replacement(by, whole, ...)
     if type(by) == 'function' then return by(...) or whole end
     local parts, at = {}, 0
     while true do
-        local mark = ask('find', by, '%', at, 'plain')
+        local mark = call_native('find', by, '%', at, 'plain')
         parts[#parts + 1] = sub(by, at + 1, mark and mark - 1)
         if not mark then return concat(parts) end
         local sign = sub(by, mark + 1, mark + 1)
@@ -49,8 +49,8 @@ local function replacement(by, whole, ...)
     end
 end
 
-function strings.gsub(text, pattern, by, most)
-    most = math.min(most or math.huge, sub(pattern, 1, 1) == '^' and 1 or math.huge)
+function strings.gsub(text, pattern, by, limit)
+    limit = math.min(limit or math.huge, sub(pattern, 1, 1) == '^' and 1 or math.huge)
     local parts, count, copied, at = {}, 0, 0, 0
     local function replace(first, last, ...)
         if not first then return false end
@@ -59,7 +59,7 @@ function strings.gsub(text, pattern, by, most)
         count, copied, at = count + 1, last, math.max(first, last)
         return true
     end
-    while count < most and replace(ask('find', text, pattern, at, 'match')) do end
+    while count < limit and replace(call_native('find', text, pattern, at, 'match')) do end
     return concat(parts) .. sub(text, copied + 1), count
 end
 
@@ -75,28 +75,28 @@ for name in pairs(settings) do
         return settings[name]
     end
 end
-function cjson.encode(value) return ask('to json', value, settings.encode_max_depth, settings.encode_invalid_numbers) end
-function cjson.decode(text) return ask('from json', text, settings.decode_max_depth) end
+function cjson.encode(value) return call_native('to json', value, settings.encode_max_depth, settings.encode_invalid_numbers) end
+function cjson.decode(text) return call_native('from json', text, settings.decode_max_depth) end
 
 -- MessagePack.
 local cmsgpack = {}
 
 function cmsgpack.pack(...)
-    local all = { ... }
+    local values = { ... }
     if select('#', ...) == 0 then error('MessagePack pack needs input.', 2) end
-    for at = 1, select('#', ...) do all[at] = ask('to msgpack', all[at]) end
-    return concat(all)
+    for at = 1, select('#', ...) do values[at] = call_native('to msgpack', values[at]) end
+    return concat(values)
 end
 
--- Where the rest begins, -1 if there is none; then the values.
-function cmsgpack.unpack_limit(bytes, most, at)
-    local all, count = {}, 0
+-- Returns the offset of the remaining input, or -1 at its end, followed by the values.
+function cmsgpack.unpack_limit(bytes, limit, at)
+    local values, count = {}, 0
     at = at or 0
-    while at ~= #bytes and count < most do
+    while at ~= #bytes and count < limit do
         count = count + 1
-        all[count], at = ask('from msgpack', bytes, at)
+        values[count], at = call_native('from msgpack', bytes, at)
     end
-    return at == #bytes and -1 or at, unpack(all, 1, count)
+    return at == #bytes and -1 or at, unpack(values, 1, count)
 end
 function cmsgpack.unpack_one(bytes, at) return cmsgpack.unpack_limit(bytes, 1, at) end
 function cmsgpack.unpack(bytes) return select(2, cmsgpack.unpack_limit(bytes, math.huge)) end
@@ -106,13 +106,13 @@ local function unsigned(x) return floor(x + 0.5) % 2 ^ 32 end
 local function tobit(x) return (unsigned(x) + 2 ^ 31) % 2 ^ 32 - 2 ^ 31 end
 local bit = { tobit = tobit }
 
--- Each of them is the sum of two numbers and their common bits, so many times.
-for name, times in pairs({ band = { 0, 1 }, bor = { 1, -1 }, bxor = { 1, -2 } }) do
+-- Each operation is a linear combination of `a + b` and `a & b`.
+for name, weights in pairs({ band = { 0, 1 }, bor = { 1, -1 }, bxor = { 1, -2 } }) do
     bit[name] = function(a, ...)
         a = tobit(a)
         for at = 1, select('#', ...) do
             local b = tobit((select(at, ...)))
-            a = tobit(times[1] * (a + b) + times[2] * ask('and', a, b))
+            a = tobit(weights[1] * (a + b) + weights[2] * call_native('and', a, b))
         end
         return a
     end

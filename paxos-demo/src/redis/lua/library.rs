@@ -127,7 +127,7 @@ fn command(sandbox: &mut Sandbox, lua_args: &Table, count: usize) -> Result<Repl
             arg.ok_or(Refusal::Plain("ERR Lua redis lib command arguments must be strings or integers"))?;
         bytes += arg.len();
         if bytes > REQUEST_BYTES_MAX {
-            return Err(Refusal::Said(format!("ERR a command is limited to {REQUEST_BYTES_MAX} bytes")));
+            return Err(Refusal::formatted(format!("ERR a command is limited to {REQUEST_BYTES_MAX} bytes")));
         }
         args.push(arg);
     }

@@ -183,7 +183,7 @@ fn exceeding_limit_applies_nothing() {
     ] {
         let result = run_script(Some(1), source).0;
         assert!(
-            matches!(&result, Err(Refusal::Said(text)) if text.ends_with("nothing was applied")),
+            result.clone().is_err_and(|refusal| refusal.text("", &[]).ends_with("nothing was applied")),
             "{source}: {result:?}"
         );
     }

@@ -400,7 +400,9 @@ fn was_applied(result: &[u8]) -> Result<bool, Refusal> {
     match Outcome::parse(result) {
         Ok(Outcome::Done | Outcome::Results(_)) => Ok(true),
         Ok(Outcome::Absent) => Ok(false),
-        Ok(Outcome::Failure(failure @ Failure::OutOfMemory)) => Err(Refusal::Said(format!("OOM {failure}"))),
+        Ok(Outcome::Failure(failure @ Failure::OutOfMemory)) => {
+            Err(Refusal::formatted(format!("OOM {failure}")))
+        }
         _ => Err(Refusal::Plain(TOO_NEW)),
     }
 }

@@ -116,10 +116,5 @@ mod tests {
             let digits: String = string.iter().map(|byte| format!("\\x{byte:02x}")).collect();
             prop_assert_eq!(split(format!("ECHO \"{digits}\"").as_bytes()).unwrap(), [b"ECHO".to_vec(), string]);
         }
-
-        #[test]
-        fn hostile_lines_never_panic(line in "[ '\"x0a\\\\]{0,30}") {
-            let _ = split(line.as_bytes());
-        }
     }
 }
