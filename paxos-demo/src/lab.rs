@@ -5,6 +5,8 @@ pub mod bench;
 pub mod cluster;
 pub mod demo;
 pub mod failover;
+#[cfg(test)]
+mod fixtures;
 pub mod groups;
 mod half_load;
 pub mod load;

@@ -8,7 +8,7 @@ import matrix
 from reports import THROUGHPUT, ReportError, Rows, Runs, Series, number, series_of
 
 P50, P99, CPU = "latency_us.p50", "latency_us.p99", "cpu_us_per_request"
-# The same threshold as KEEPS_UP in paxos-demo/src/lab/bench/plot.rs.
+# The same threshold as COMPLETED_SHARE_MIN in paxos-demo/src/lab/bench/plot.rs.
 SATURATED_BELOW = 0.98
 
 

@@ -26,7 +26,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[command(mut_arg("from", |from| from.required(true)))]
 pub struct AdoptArgs {
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub survivor: BackupArgs,
     /// The new group's cluster.toml. If missing, it is created from the old one, with the next `group` number and the
     /// latest voters.
@@ -37,10 +36,8 @@ pub struct AdoptArgs {
 /// An error of `adopt`.
 #[derive(Debug, thiserror::Error)]
 pub enum AdoptError {
-    /// The old or the new configuration is unusable.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The group's network is unreachable.
     #[error(transparent)]
     Reach(#[from] ReachError),
     /// The socket or the client key is unusable.
@@ -55,10 +52,8 @@ pub enum AdoptError {
     /// The backup file exists, and may be the only copy of the data.
     #[error("{} already exists: name another file, or continue with `restore` if it is the survivor's backup", .0.display())]
     Exists(PathBuf),
-    /// Backing up the survivor failed.
     #[error(transparent)]
     Backup(#[from] BackupError),
-    /// Restoring into the new group failed.
     #[error(transparent)]
     Restore(#[from] RestoreError),
 }

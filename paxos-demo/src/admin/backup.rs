@@ -44,13 +44,10 @@ pub struct BackupArgs {
 /// An error of `backup`.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The configuration is unusable.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The client key file is unusable.
     #[error("{0}{hint}", hint = crate::server::hints::key_file(.0))]
     KeyFile(#[from] KeyFileError),
-    /// The group's network is unreachable.
     #[error(transparent)]
     Reach(#[from] ReachError),
     /// No leader has a quorum.
@@ -67,14 +64,7 @@ pub enum BackupError {
     Directory(PathBuf),
     /// The index is not in the configuration.
     #[error("--from {id}: {} lists replicas 0 to {}", config.display(), members - 1)]
-    NoSuchReplica {
-        /// The requested index.
-        id: usize,
-        /// The configuration file.
-        config: PathBuf,
-        /// The number of replicas in the file.
-        members: usize,
-    },
+    NoSuchReplica { id: usize, config: PathBuf, members: usize },
     /// The replica does not respond.
     #[error("replica {0} does not respond")]
     Silent(usize),
@@ -83,26 +73,14 @@ pub enum BackupError {
         "replica {id} has restarted and does not know which of its {last_op} ops are committed: stop it, and \
          back up all of them from its disk with --data-dir DIR"
     )]
-    Uncertain {
-        /// The replica.
-        id: usize,
-        /// Last op of its log.
-        last_op: OpNumber,
-    },
-    /// The data directory cannot be read.
+    Uncertain { id: usize, last_op: OpNumber },
     #[error(transparent)]
     Rescue(#[from] RescueError),
-    /// The state transfer failed.
     #[error(transparent)]
     Copy(#[from] CopyError),
     /// A file or socket operation failed.
     #[error("cannot {what}: {source}")]
-    Io {
-        /// The operation.
-        what: String,
-        /// The underlying error.
-        source: io::Error,
-    },
+    Io { what: String, source: io::Error },
 }
 
 /// Translates an error into the variant whose message names this program's flags.

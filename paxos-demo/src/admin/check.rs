@@ -32,13 +32,10 @@ pub struct CheckArgs {
 /// The reason why no replica could start on this host.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
-    /// The configuration is unusable.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The interfaces of this host cannot be listed.
     #[error(transparent)]
     Interfaces(#[from] electrode::Error),
-    /// The key file is unusable.
     #[error("{0}{hint}", hint = crate::server::hints::key_file(.0))]
     KeyFile(#[from] KeyFileError),
     /// No member's address is local.

@@ -19,7 +19,6 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(200);
 /// The reason why a group is unreachable from this namespace. Nothing was sent.
 #[derive(Debug, thiserror::Error)]
 pub enum ReachError {
-    /// The given namespace cannot be entered.
     #[error(transparent)]
     Netns(#[from] FabricError),
     /// The addresses are valid only in another namespace.
@@ -27,23 +26,13 @@ pub enum ReachError {
         "the addresses in {} exist only in the network of the `paxos-demo cluster` that runs this group. \
          Nothing was sent; connect with --netns {}", config.display(), netns.display()
     )]
-    Elsewhere {
-        /// The cluster.toml.
-        config: PathBuf,
-        /// The clients' namespace.
-        netns: PathBuf,
-    },
+    Elsewhere { config: PathBuf, netns: PathBuf },
     /// The addresses belonged to namespaces that no longer exist.
     #[error(
         "the addresses in {} existed only in the network of a `paxos-demo cluster` that has exited. Nothing \
          was sent; restart it with the same options and --data-dir {}", config.display(), dir.display()
     )]
-    Gone {
-        /// The cluster.toml.
-        config: PathBuf,
-        /// The directory of that file.
-        dir: PathBuf,
-    },
+    Gone { config: PathBuf, dir: PathBuf },
 }
 
 /// Enters `netns`, if given. Otherwise fails if the group runs in its own namespaces, because its addresses

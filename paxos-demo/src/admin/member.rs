@@ -143,10 +143,8 @@ fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
 /// An error of `member`.
 #[derive(Debug, thiserror::Error)]
 pub enum MemberError {
-    /// The configuration is unusable.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The group's network is unreachable.
     #[error(transparent)]
     Reach(#[from] ReachError),
     /// A socket operation failed.
@@ -154,24 +152,12 @@ pub enum MemberError {
     Io(#[from] io::Error),
     /// No member has this index.
     #[error("there is no replica {id}: IDs are 0 to {}. Add a new one with `member add {members} ADDRESS`", members - 1)]
-    NoSuchReplica {
-        /// The requested index.
-        id: usize,
-        /// The number of members.
-        members: usize,
-    },
+    NoSuchReplica { id: usize, members: usize },
     /// The index for a new member is already in use.
     #[error(
         "replica {id} is at {address}: add a new member as replica {members}, or change this address with `member move`"
     )]
-    Taken {
-        /// The requested index.
-        id: usize,
-        /// The address of the existing member.
-        address: SocketAddr,
-        /// The number of members.
-        members: usize,
-    },
+    Taken { id: usize, address: SocketAddr, members: usize },
     /// The old and the new replica are the same.
     #[error("replica {0} cannot replace itself")]
     Same(usize),
@@ -181,21 +167,14 @@ pub enum MemberError {
     /// The membership change failed.
     #[error("replica {id} {what}: {source}{}", crate::server::hints::membership(source))]
     Unchanged {
-        /// The member's index.
         id: usize,
         /// The outcome, such as "remains a voter".
         what: &'static str,
-        /// The cause.
         source: MembershipError,
     },
     /// The group has stored the change, but cluster.toml could not be updated.
     #[error("cannot write the addresses to {}: {source}. The group has stored them; retry with `member save`", path.display())]
-    Save {
-        /// The configuration file.
-        path: PathBuf,
-        /// The underlying error.
-        source: io::Error,
-    },
+    Save { path: PathBuf, source: io::Error },
 }
 
 /// Runs the request and waits until the change is complete.

@@ -16,7 +16,6 @@ pub enum RescueError {
     /// The path is not a data directory.
     #[error("{} is not a data directory: it has no file {}", .0.display(), STATE_FILE)]
     NoDirectory(PathBuf),
-    /// The storage cannot be opened.
     #[error("{0}{hint}", hint = crate::server::hints::storage(.0))]
     Storage(#[from] StorageError),
     /// The snapshot cannot be decoded.

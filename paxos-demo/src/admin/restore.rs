@@ -47,55 +47,27 @@ pub struct RestoreArgs {
 /// An error of `restore`.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The configuration is unusable.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The group's network is unreachable.
     #[error(transparent)]
     Reach(#[from] ReachError),
     /// A file or socket operation failed.
     #[error("cannot {what}: {source}")]
-    Io {
-        /// The operation.
-        what: String,
-        /// The underlying error.
-        source: io::Error,
-    },
+    Io { what: String, source: io::Error },
     /// The file is damaged or is not a backup of the store.
     #[error("{file} cannot be restored: {source}. Use a file created by `paxos-demo backup`")]
-    NoBackup {
-        /// The file.
-        file: String,
-        /// The cause.
-        source: SnapshotError,
-    },
+    NoBackup { file: String, source: SnapshotError },
     /// The group already has keys.
     #[error("the group has {0} keys; restore into a new group, or add the backup's keys with --merge")]
     NotEmpty(i64),
-    /// A query to the group failed.
     #[error(transparent)]
     NotAsked(#[from] Reason),
     /// A write failed. Repeating the restore is safe.
     #[error("{written} of {keys} keys were written before this error: {source}. Retry with --merge")]
-    Write {
-        /// The number of keys written.
-        written: usize,
-        /// The total number of keys.
-        keys: usize,
-        /// The cause.
-        source: WriteError,
-    },
+    Write { written: usize, keys: usize, source: WriteError },
     /// The store refused a key.
     #[error("{written} of {keys} keys were written, then the store refused one: {outcome}")]
-    Refused {
-        /// The number of keys written.
-        written: usize,
-        /// The total number of keys.
-        keys: usize,
-        /// The store's response.
-        outcome: String,
-    },
-    /// A command or response is malformed.
+    Refused { written: usize, keys: usize, outcome: String },
     #[error(transparent)]
     Answer(#[from] CommandError),
 }

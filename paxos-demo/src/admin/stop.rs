@@ -47,71 +47,37 @@ pub enum StopError {
         "replica {id} does not respond at {address}: it is down, hangs, or uses a different cluster.toml. If \
          its process still exists, send it SIGTERM on its host"
     )]
-    Silent {
-        /// The replica's index.
-        id: usize,
-        /// The replica's address.
-        address: SocketAddr,
-    },
+    Silent { id: usize, address: SocketAddr },
     /// The replica runs on another host or in another container.
     #[error(
         "replica {id} does not run here: it reports PID {pid}, but no local process with that PID is bound to \
          {address}. Run this command on the replica's host, or in its container"
     )]
-    Elsewhere {
-        /// The replica's index.
-        id: usize,
-        /// The reported PID.
-        pid: u32,
-        /// The replica's address.
-        address: SocketAddr,
-    },
+    Elsewhere { id: usize, pid: u32, address: SocketAddr },
     /// The process cannot be inspected.
     #[error(
         "cannot verify that process {pid} is replica {id}: {source}. Run this command on the replica's host, \
          as root or as the user that started it"
     )]
-    Hidden {
-        /// The replica's index.
-        id: usize,
-        /// The reported PID.
-        pid: u32,
-        /// The underlying error.
-        source: io::Error,
-    },
+    Hidden { id: usize, pid: u32, source: io::Error },
     /// The replica runs in another program, which may handle signals differently.
     #[error(
         "process {pid} is replica {id}, but it is not `paxos-demo replica` and may handle signals \
          differently: use that program's own controls"
     )]
-    Foreign {
-        /// The replica's index.
-        id: usize,
-        /// The replica's PID.
-        pid: u32,
-    },
+    Foreign { id: usize, pid: u32 },
     /// Stopping the replica would lose data.
     #[error(
         "stopping replica {id} now would lose data, because {obstacle}. Retry after `paxos-demo client status \
          --wait safe` returns, or stop it anyway with --force"
     )]
-    Needed {
-        /// The replica's index.
-        id: usize,
-        /// The reason why stopping is unsafe.
-        obstacle: String,
-    },
+    Needed { id: usize, obstacle: String },
     /// The replica was signalled but has not exited.
     #[error(
         "replica {id} (process {pid}) is still running {} s after the stop request. See its log for the \
          reason; --force stops it immediately", EXIT_TIMEOUT.as_secs()
     )]
-    Stays {
-        /// The replica's index.
-        id: usize,
-        /// The replica's PID.
-        pid: u32,
-    },
+    Stays { id: usize, pid: u32 },
 }
 
 /// Stops the replica and waits for its process to exit.

@@ -25,34 +25,24 @@ use electrode_replica::{MembershipError, Reason, RecoveryError};
 /// An error of any subcommand. The message is meant for users.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
-    /// `replica`.
     #[error(transparent)]
     Serve(#[from] ServeError),
-    /// `stop`.
     #[error(transparent)]
     Stop(#[from] StopError),
-    /// `reload`.
     #[error(transparent)]
     Reload(#[from] reload::ReloadError),
-    /// `check`.
     #[error(transparent)]
     Check(#[from] check::CheckError),
-    /// `client`.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// `member`.
     #[error(transparent)]
     Member(#[from] member::MemberError),
-    /// `backup`.
     #[error(transparent)]
     Backup(#[from] backup::BackupError),
-    /// `restore`.
     #[error(transparent)]
     Restore(#[from] restore::RestoreError),
-    /// `adopt`.
     #[error(transparent)]
     Adopt(#[from] adopt::AdoptError),
-    /// `cluster`.
     #[error(transparent)]
     #[cfg(not(electrode_server))]
     Cluster(#[from] lab::cluster::ClusterError),
@@ -60,34 +50,23 @@ pub enum CommandError {
     #[error(transparent)]
     #[cfg(not(electrode_server))]
     Bench(#[from] lab::bench::BenchError),
-    /// `load`.
     #[error(transparent)]
     #[cfg(not(electrode_server))]
     Load(#[from] lab::load::LoadRunError),
-    /// The configuration is unusable.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// `key`.
     #[error("{0}{hint}", hint = crate::server::hints::key_file(.0))]
     KeyFile(#[from] KeyFileError),
-    /// `simulate`.
     #[error(transparent)]
     #[cfg(not(electrode_server))]
     Simulate(#[from] crate::simulate::SimulateError),
-    /// The group's network is unreachable.
     #[error(transparent)]
     Reach(#[from] connect::ReachError),
-    /// A network namespace operation failed.
     #[error(transparent)]
     Netns(#[from] electrode::fabric::FabricError),
     /// A system call failed.
     #[error("cannot {action}: {source}")]
-    System {
-        /// The operation.
-        action: &'static str,
-        /// The underlying error.
-        source: io::Error,
-    },
+    System { action: &'static str, source: io::Error },
 }
 
 impl From<AdminError> for CommandError {

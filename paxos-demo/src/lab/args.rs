@@ -21,7 +21,6 @@ pub struct ClusterArgs {
     #[arg(long, default_value_t = 5, value_parser = replica_count)]
     pub replicas: usize,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub group: GroupArgs,
     /// Requests per Prepare: 1 or auto.
     #[arg(long, default_value = "auto")]
@@ -136,7 +135,6 @@ pub struct BenchArgs {
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub repeat: u16,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub fast_path: FastPathArgs,
     /// Write the report to this file.
     #[arg(long, value_name = "FILE")]
@@ -242,7 +240,6 @@ pub struct FailoverArgs {
     #[arg(long, default_value_t = 3, value_parser = fault_tolerant_replica_count)]
     pub replicas: usize,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub group: GroupArgs,
     /// Generate a group key and authenticate messages between replicas.
     #[arg(long)]
@@ -271,7 +268,6 @@ pub struct RejoinArgs {
     #[arg(long, default_value_t = 3, value_parser = fault_tolerant_replica_count)]
     pub replicas: usize,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub group: GroupArgs,
     /// Number of clients. Together they send at half of their maximum rate.
     #[arg(long, default_value_t = 16, value_parser = client_count)]
@@ -299,7 +295,6 @@ pub struct RejoinArgs {
 #[derive(Debug, Args)]
 pub struct RegroupArgs {
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub group: GroupArgs,
     /// Number of clients. Together they send at half of their maximum rate.
     #[arg(long, default_value_t = 16, value_parser = client_count)]

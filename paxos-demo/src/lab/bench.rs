@@ -41,7 +41,6 @@ use electrode_replica::node::config::Durability;
 /// An error of a benchmark.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
-    /// The cluster failed.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
     /// One of several groups failed.
@@ -49,70 +48,31 @@ pub enum BenchError {
     InGroup {
         /// The group's number, from 1.
         group: usize,
-        /// The cause.
         source: ClusterError,
     },
-    /// The load generator failed.
     #[error(transparent)]
     Load(#[from] LoadError),
     /// A replica does not run the requested backend.
     #[error("the {asked} backend was requested, but replica {id} runs {got}: {reason}")]
-    WrongBackend {
-        /// The requested backend.
-        asked: BackendChoice,
-        /// The replica.
-        id: usize,
-        /// The actual backend.
-        got: String,
-        /// The replica's reason for the fallback.
-        reason: String,
-    },
+    WrongBackend { asked: BackendChoice, id: usize, got: String, reason: String },
     /// A file cannot be written.
     #[error("cannot write {}: {source}", path.display())]
-    Write {
-        /// The file.
-        path: PathBuf,
-        /// The underlying error.
-        source: io::Error,
-    },
+    Write { path: PathBuf, source: io::Error },
     /// A file cannot be read.
     #[error("cannot read {}: {source}", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The underlying error.
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// A file is not a valid report.
     #[error("{}: {reason}", path.display())]
-    Report {
-        /// The file.
-        path: PathBuf,
-        /// The parse error.
-        reason: String,
-    },
+    Report { path: PathBuf, reason: String },
     /// The reports are not comparable.
     #[error("these reports cannot be plotted together: {reason}; plot each series separately")]
-    Apart {
-        /// The difference.
-        reason: String,
-    },
+    Apart { reason: String },
     /// A chart cannot be drawn.
     #[error("cannot plot {}: {reason}", path.display())]
-    Draw {
-        /// The file.
-        path: PathBuf,
-        /// The plotting library's error.
-        reason: String,
-    },
+    Draw { path: PathBuf, reason: String },
     /// A system call failed.
     #[error("cannot {action}: {source}")]
-    System {
-        /// The operation.
-        action: &'static str,
-        /// The underlying error.
-        source: io::Error,
-    },
+    System { action: &'static str, source: io::Error },
 }
 
 impl BenchError {

@@ -33,17 +33,12 @@ const SESSIONS: usize = 512;
 pub struct FailoverReport {
     /// The format version, 1.
     pub schema: u32,
-    /// Kernel release.
     pub kernel: String,
-    /// CPUs of the machine.
     pub cpus: usize,
     /// The network: `bridge` or `loopback`.
     pub fabric: String,
-    /// The backend in use.
     pub backend: String,
-    /// Whether messages were authenticated.
     pub authentication: bool,
-    /// Members of the group.
     pub replicas: usize,
     /// The number of leaders killed or stopped.
     pub kills: u32,
@@ -55,7 +50,6 @@ pub struct FailoverReport {
     pub requests: u64,
     /// Wrong or missing responses in the background load.
     pub errors: u64,
-    /// The configured leader timeout.
     pub leader_timeout_ms: u64,
     /// The longest gap between responses just before a graceful stop, as a baseline for the machine's noise.
     pub undisturbed_ms: Option<Waits>,
@@ -70,13 +64,9 @@ pub struct FailoverReport {
 /// Percentiles in milliseconds.
 #[derive(Copy, Clone, Debug, PartialEq, Serialize)]
 pub struct Waits {
-    /// Median.
     pub p50: f64,
-    /// 90th percentile.
     pub p90: f64,
-    /// 99th percentile.
     pub p99: f64,
-    /// Maximum.
     pub max: f64,
     /// `p99` divided by the leader timeout.
     pub p99_by_timeout: f64,

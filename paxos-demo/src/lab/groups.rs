@@ -13,7 +13,7 @@ use crate::exit::EXIT_USAGE;
 use crate::lab::args::GroupsArgs;
 use crate::lab::bench::plan::distinct;
 use crate::lab::bench::progress::Progress;
-use crate::lab::bench::table::{grouped, short};
+use crate::lab::bench::table::key_figures;
 use crate::lab::bench::{self, BenchError};
 use crate::lab::runner::{self, Results};
 use crate::lab::stop::Stop;
@@ -37,15 +37,10 @@ fn measure(plan: &[Spec], stop: &Stop, progress: &mut Progress) -> Result<Result
         progress.begin(&spec.to_string());
         let measured = run::measure(spec, stop, progress)?;
         networks.push((measured.hook, measured.fabric));
-        progress.end(&format!(
-            "{} requests/s, p50 {} us, p99 {} us, {} us CPU per request",
-            grouped(measured.run.throughput_rps),
-            short(measured.run.latency_us.p50),
-            short(measured.run.latency_us.p99),
-            short(measured.run.cpu_us_per_request)
-        ));
+        let run = measured.run;
+        progress.end(&key_figures(run.throughput_rps, run.latency_us, run.cpu_us_per_request));
         problems.extend(measured.problems.iter().map(|problem| format!("{spec}: {problem}")));
-        runs.push(measured.run);
+        runs.push(run);
     }
     let host = bench::host(networks.iter().map(|(hook, fabric)| (hook.as_str(), *fabric)));
     let report = GroupsReport::new(host, runs);

@@ -40,13 +40,10 @@ const START_DELAY_MAX: Duration = Duration::from_secs(3600);
 /// An error of `load`.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadRunError {
-    /// The configuration is unusable.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The client key file is unusable.
     #[error(transparent)]
     KeyFile(#[from] KeyFileError),
-    /// The group's network is unreachable.
     #[error(transparent)]
     Reach(#[from] ReachError),
     /// No replica responds.
@@ -60,10 +57,8 @@ pub enum LoadRunError {
          replicas are reachable; add --wait safe to wait for them", config = .0.display()
     )]
     NoLeader(PathBuf),
-    /// The generator failed.
     #[error(transparent)]
     Load(#[from] LoadError),
-    /// A report cannot be read, merged, written or plotted.
     #[error(transparent)]
     Report(#[from] BenchError),
 }

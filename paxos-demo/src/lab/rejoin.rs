@@ -38,17 +38,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct RejoinReport {
     /// The format version, 1.
     pub schema: u32,
-    /// Kernel release.
     pub kernel: String,
-    /// CPUs of the machine.
     pub cpus: usize,
-    /// The backend in use.
     pub backend: String,
-    /// Members of the group.
     pub replicas: usize,
-    /// The number of clients.
     pub clients: usize,
-    /// Size of the state.
     pub state_mb: u64,
     /// The open-loop rate in requests per second: half of the closed-loop throughput.
     pub rate_rps: f64,

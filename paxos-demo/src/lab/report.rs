@@ -27,7 +27,6 @@ pub const BASELINE: &str = "udp";
 pub struct Report {
     /// [`SCHEMA`].
     pub schema: u32,
-    /// The machine.
     pub host: Host,
     /// Every run, in the order in which they ran.
     pub runs: Vec<Run>,
@@ -40,7 +39,6 @@ pub struct Report {
 pub struct Host {
     /// The kernel's version number.
     pub kernel: String,
-    /// CPUs of the machine.
     pub cpus: usize,
     /// Ingress hook of the eBPF runs; empty if there were none.
     pub hook: String,
@@ -97,7 +95,6 @@ impl<'de> Deserialize<'de> for Batch {
 /// The parameters that comparable runs share.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Setting {
-    /// Members of the group.
     pub replicas: usize,
     /// Client sessions, each with at most one request in flight.
     pub clients: usize,
@@ -108,12 +105,9 @@ pub struct Setting {
     pub payload_bytes: usize,
     /// Requests per Prepare.
     pub batch: Batch,
-    /// The durability mode.
     pub durability: Durability,
-    /// Whether messages were authenticated.
     #[serde(default)]
     pub authentication: bool,
-    /// Slots of a replica's log.
     #[serde(default = "log_slots_default")]
     pub log_slots: u32,
     /// The MTU between replicas, or `None` for 1500.
@@ -185,11 +179,11 @@ impl std::fmt::Display for Setting {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { replicas, clients, batch, payload_bytes, authentication, .. } = self;
         let s = if *clients == 1 { "" } else { "s" };
-        let keys = if *authentication { ", authenticated" } else { "" };
+        let auth = if *authentication { ", authenticated" } else { "" };
         let rate = self.rate_rps.map(|rate| format!(" at {rate}/s")).unwrap_or_default();
         write!(
             f,
-            "{replicas} replicas, {clients} client{s}{rate}, batch {batch}, {payload_bytes} bytes{keys}"
+            "{replicas} replicas, {clients} client{s}{rate}, batch {batch}, {payload_bytes} bytes{auth}"
         )?;
         if self.durability != Durability::Memory {
             write!(f, ", {}", self.durability)?;
@@ -232,7 +226,6 @@ pub struct Run {
     /// Ingress hook that was used; empty on the UDP backends.
     #[serde(default)]
     pub hook: String,
-    /// The run's parameters.
     #[serde(flatten)]
     pub setting: Setting,
     /// Index of the repeat, from 0. The runs of one repeat were interleaved.
@@ -246,7 +239,6 @@ pub struct Run {
     /// Requests retransmitted after a timeout.
     #[serde(default)]
     pub retries: u64,
-    /// Requests per second.
     pub throughput_rps: f64,
     /// The latency, from the first send in a closed loop and from the scheduled arrival in an open loop. See
     /// [`crate::lab::workload::Outcome::latency`] for requests that are still pending when the window ends.
@@ -262,7 +254,6 @@ pub struct Run {
     /// Mean CPU time of a follower's process per request.
     #[serde(default)]
     pub follower_cpu_us_per_request: f64,
-    /// System calls of the leader per request.
     pub leader_syscalls_per_request: f64,
     /// Mean system calls of a follower per request.
     pub follower_syscalls_per_request: f64,
@@ -290,15 +281,10 @@ impl Run {
 /// Percentiles in microseconds.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Latency {
-    /// Median.
     pub p50: f64,
-    /// 90th percentile.
     pub p90: f64,
-    /// 99th percentile.
     pub p99: f64,
-    /// 99.9th percentile.
     pub p999: f64,
-    /// Maximum.
     pub max: f64,
 }
 
@@ -387,4 +373,4 @@ pub fn round(value: f64, decimals: i32) -> f64 {
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -1,6 +1,6 @@
 //! The `soak` command: a long load test that checks for resource growth, uncounted packets and incomplete cleanup.
 //!
-//! - [`sample`] reads each process's resource usage once per second, and [`mod@judge`] checks it for growth.
+//! - [`sample`] reads each process's resource usage once per second, and [`leaks`] checks it for growth.
 //! - [`cut`] takes a consistent snapshot of all counters before and after the load, and [`accounting`] balances them.
 //! - [`leftovers`] checks the machine after the cluster has stopped.
 
@@ -22,7 +22,7 @@ use self::leftovers::Resources;
 use self::sample::Usage;
 use crate::lab::args::SoakArgs;
 use crate::lab::bench::progress::Progress;
-use crate::lab::bench::run::{check_backend, converge};
+use crate::lab::bench::run::{STATUS_TIMEOUT, check_backend, converge};
 use crate::lab::bench::table::grouped;
 use crate::lab::bench::under_load::{Watch, under_load};
 use crate::lab::bench::{BenchError, host};
@@ -40,7 +40,6 @@ pub use crate::compat::renamed::lab_soak::*;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLES_MIN: f64 = 12.0;
 const PAYLOAD_BYTES: usize = 64;
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A timestamped sample of one replica's resource usage.
 #[derive(Clone, Debug, Serialize)]
@@ -48,7 +47,6 @@ pub struct Sample {
     /// Seconds since the load began.
     pub seconds: f64,
     #[serde(flatten)]
-    #[allow(missing_docs)]
     pub holding: Usage,
 }
 
@@ -57,17 +55,12 @@ pub struct Sample {
 pub struct SoakReport {
     /// The format version, 1.
     pub schema: u32,
-    /// The machine.
     pub host: Host,
-    /// The backend in use.
     pub backend: String,
-    /// Members of the group.
     pub replicas: usize,
-    /// The number of clients.
     pub clients: usize,
     /// `1` or `auto`.
     pub batch: String,
-    /// Whether messages were authenticated.
     pub authentication: bool,
     /// Duration of the load.
     pub seconds: f64,
@@ -114,8 +107,8 @@ fn measure(args: &SoakArgs, stop: &Stop, progress: &mut Progress) -> Result<Resu
 fn describe_usage(id: usize, samples: &[Sample]) -> String {
     let end = samples.last().map_or(0.0, |last| last.seconds);
     let after = samples.iter().find(|sample| sample.seconds > end / 4.0);
-    let describe = |samples: Option<&Sample>| {
-        samples.map_or_else(String::new, |Sample { holding: h, .. }| {
+    let describe = |sample: Option<&Sample>| {
+        sample.map_or_else(String::new, |Sample { holding: h, .. }| {
             let (maps, programs, links) = (h.maps.len(), h.programs.len(), h.links.len());
             format!(
                 "{} KiB, {} descriptors, {} threads, BPF: {maps} maps, {programs} programs, {links} links",
@@ -179,7 +172,7 @@ pub fn close(
     for (id, (series, end)) in series.iter().zip(&final_usage).enumerate() {
         findings.extend(find_leaks(id, series, end));
     }
-    let samples = final_usage.iter().chain(series.iter().flatten().map(|(_, samples)| samples));
+    let samples = final_usage.iter().chain(series.iter().flatten().map(|(_, usage)| usage));
     let resources =
         or_finding(Resources::of(&cluster, samples), "cannot list the cluster's resources", &mut findings)?;
     drop(cluster);
@@ -230,7 +223,7 @@ fn or_finding<T>(
     }
 }
 
-/// Starts a group with GSO and GRO disabled, because the programs would count a batch of datagrams as one packet.
+/// Starts a group with GSO disabled, because the programs would count a batch of datagrams as one packet.
 pub fn start(spec: Spec, stop: &Stop) -> Result<Cluster, BenchError> {
     let cluster = Cluster::start(spec, stop)?;
     if let Some(fabric) = cluster.fabric() {
@@ -252,7 +245,6 @@ pub fn backend(cluster: &Cluster, requested: BackendChoice) -> Result<(String, H
 /// The observations made under load.
 #[derive(Debug)]
 pub struct Loaded {
-    /// The load generator's outcome.
     pub outcome: Outcome,
     /// The samples, by replica.
     pub series: Vec<Series>,
@@ -312,41 +304,4 @@ fn current_usage(cluster: &Cluster) -> Result<Vec<Usage>, BenchError> {
         .map(read)
         .collect::<io::Result<_>>()
         .map_err(BenchError::system("sample a replica's resource usage"))
-}
-
-#[cfg(test)]
-pub(crate) mod tests {
-    use electrode::types::{OpNumber, ReplicaId, View};
-    use electrode_replica::core::status::{Counters, RoleName, Status};
-    use electrode_replica::digest::Digest;
-    use electrode_replica::node::process::{Node, NodeStatus};
-
-    /// Returns an arbitrary status.
-    pub fn status() -> NodeStatus {
-        let op = OpNumber(1);
-        let replica = Status {
-            id: ReplicaId(0),
-            view: View(0),
-            last_normal_view: View(0),
-            role: RoleName::Leader,
-            leader: ReplicaId(0),
-            last_op: op,
-            commit: op,
-            applied: op,
-            digest: Digest { history: 1, contents: 1 },
-            log_first_op: op,
-            log_bytes: 0,
-            keys: 0,
-            state_bytes: 0,
-            state_bytes_max: None,
-            refused_writes: 0,
-            voters: None,
-            transfer: None,
-            observes: false,
-            client_sessions: 0,
-            diverged: None,
-            counters: Counters::default(),
-        };
-        NodeStatus { replica, node: Node::default() }
-    }
 }

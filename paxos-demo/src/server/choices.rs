@@ -121,7 +121,6 @@ pub struct GroupArgs {
     #[arg(long, value_enum, default_value_t)]
     pub backend: BackendChoice,
     #[command(flatten)]
-    #[allow(missing_docs)]
     pub fast_path: FastPathArgs,
     /// Durability of acknowledged writes.
     #[arg(long, value_enum, default_value_t)]

@@ -19,42 +19,21 @@ use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 pub enum PrivilegeError {
     /// No such user.
     #[error("--user {name}: there is no such user")]
-    NoSuchUser {
-        /// The requested user.
-        name: String,
-    },
+    NoSuchUser { name: String },
     /// Only root can switch users.
     #[error(
         "--user {name}: only root can switch users; omit the option to run as {current}, or start as root"
     )]
-    NotRoot {
-        /// The requested user.
-        name: String,
-        /// The current user.
-        current: String,
-    },
+    NotRoot { name: String, current: String },
     /// The path belongs to another user or has several hard links.
     #[error("--user {name}: {} was not created by this process, or has been replaced: its owner is unchanged", path.display())]
-    NotMade {
-        /// The user.
-        name: String,
-        /// The file or directory.
-        path: PathBuf,
-    },
+    NotMade { name: String, path: PathBuf },
     /// The parent exited while the parent-death signal was unset.
     #[error("the parent process of this replica has exited")]
     ParentGone,
     /// A system call failed.
     #[error("--user {name}: {what}: {source}")]
-    System {
-        /// The requested user.
-        name: String,
-        /// The operation.
-        what: &'static str,
-        /// The underlying error.
-        source: io::Error,
-    },
-    /// The capabilities could not be dropped.
+    System { name: String, what: &'static str, source: io::Error },
     #[error(transparent)]
     Capabilities(#[from] electrode::Error),
 }

@@ -29,22 +29,13 @@ use electrode_replica::storage::StorageError;
 /// The reason why a replica failed to start, or stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// The configuration is unusable.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The key file is unusable.
     #[error("{0}{hint}", hint = super::hints::key_file(.0))]
     KeyFile(#[from] KeyFileError),
     /// The index is not in the configuration.
     #[error("--id {id}: {} lists replicas 0 to {}", config.display(), members - 1)]
-    NoSuchReplica {
-        /// The requested index.
-        id: u8,
-        /// The configuration file.
-        config: PathBuf,
-        /// The number of replicas in the file.
-        members: usize,
-    },
+    NoSuchReplica { id: u8, config: PathBuf, members: usize },
     /// The durability mode needs a data directory.
     #[error("durability {0} needs a directory for its log: specify --data-dir")]
     NoDirectory(Durability),
@@ -53,29 +44,13 @@ pub enum ServeError {
     Metrics,
     /// The listener for metrics could not be opened.
     #[error("cannot serve metrics on {addr}: {source}; choose another --metrics")]
-    ListenForMetrics {
-        /// The listen address.
-        addr: SocketAddr,
-        /// The underlying error.
-        source: std::io::Error,
-    },
+    ListenForMetrics { addr: SocketAddr, source: std::io::Error },
     /// A Redis TCP listener could not be opened.
     #[error("cannot listen for Redis clients on {addr}: {source}; choose another --resp")]
-    Listen {
-        /// The listen address.
-        addr: SocketAddr,
-        /// The underlying error.
-        source: std::io::Error,
-    },
+    Listen { addr: SocketAddr, source: std::io::Error },
     /// The Redis Unix socket could not be opened.
     #[error("cannot listen for Redis clients at {}: {source}; choose another --resp-unix", path.display())]
-    ListenAt {
-        /// The socket's path.
-        path: PathBuf,
-        /// The underlying error.
-        source: std::io::Error,
-    },
-    /// The TLS certificate is unusable.
+    ListenAt { path: PathBuf, source: std::io::Error },
     #[error(transparent)]
     Certificate(#[from] CertificateError),
     /// Remote Redis clients would be unauthenticated.
@@ -90,18 +65,11 @@ pub enum ServeError {
          `paxos-demo key client` and set client_key_file in cluster.toml"
     )]
     OpenOverUdp(SocketAddr),
-    /// The password file is unusable.
     #[error(transparent)]
     Passwords(#[from] PasswordError),
     /// The namespace could not be entered.
     #[error("cannot enter the network namespace {}: {reason}", path.display())]
-    Netns {
-        /// The namespace's path.
-        path: PathBuf,
-        /// The underlying error.
-        reason: String,
-    },
-    /// Switching users or dropping capabilities failed.
+    Netns { path: PathBuf, reason: String },
     #[error(transparent)]
     Privileges(#[from] PrivilegeError),
     /// The replica's user cannot access the data directory.
@@ -109,34 +77,18 @@ pub enum ServeError {
         "{source}. The replica runs as {user}, without root's permission override: make that user the owner \
          of the directory (chown -R {user} {})", dir.display()
     )]
-    Forbidden {
-        /// The directory.
-        dir: PathBuf,
-        /// The replica's user.
-        user: String,
-        /// The underlying error.
-        source: StorageError,
-    },
-    /// The data directory is unusable.
+    Forbidden { dir: PathBuf, user: String, source: StorageError },
     #[error("{0}{hint}", hint = super::hints::storage(.0))]
     Storage(#[from] StorageError),
-    /// The endpoint could not be opened.
     #[error(transparent)]
     Endpoint(#[from] electrode::Error),
-    /// The settings or the persistent state prevent the start.
     #[error(transparent)]
     Replica(#[from] StartError),
-    /// The running replica failed.
     #[error("{0}{hint}", hint = super::hints::driver(.0))]
     Driver(#[from] DriverError),
     /// A system call failed.
     #[error("{what}: {source}")]
-    Io {
-        /// The operation.
-        what: &'static str,
-        /// The underlying error.
-        source: std::io::Error,
-    },
+    Io { what: &'static str, source: std::io::Error },
 }
 
 /// Runs a replica. SIGTERM stops it as soon as that is safe, and SIGINT stops it immediately.

@@ -59,13 +59,11 @@ pub struct SimulateArgs {
 /// An error that prevents a simulation from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum SimulateError {
-    /// `--plant` with an unknown name.
     #[error(transparent)]
     Plant(#[from] UnknownPlant),
     /// The planted bug exists only in the model of the kernel programs.
     #[error("{0} is planted in the model of the kernel programs, so it cannot run with bytecode")]
     Modelled(Plant),
-    /// The kernel programs cannot be loaded.
     #[error(transparent)]
     Programs(#[from] electrode::Error),
 }

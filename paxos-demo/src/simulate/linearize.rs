@@ -109,10 +109,7 @@ pub enum Failure {
     },
     /// The search exhausted its budget.
     #[error("undecided after {steps} configurations: too many requests overlap on one key")]
-    Undecided {
-        /// The number of configurations visited.
-        steps: u64,
-    },
+    Undecided { steps: u64 },
 }
 
 /// The failure of one key's history.

@@ -11,19 +11,11 @@ use electrode_replica::simulate::{self, Outcome, Programs, Setting, Violation};
 pub fn run_seed(seed: u64, setting: &Setting) -> Outcome {
     match setting.programs {
         Programs::Compare => compare(seed, setting),
-        _ => run_once(seed, setting),
+        _ => run_schedule(seed, 0, setting),
     }
 }
 
-/// Runs one seed with one kind of programs.
-fn run_once(seed: u64, setting: &Setting) -> Outcome {
-    let mut rng = Rng::with_seed(seed);
-    let faults = FaultProfile::draw(&mut rng, setting.replicas, setting.durability);
-    run_in(FaultProfile { expiry: is_expiry_seed(seed), ..faults }, rng, seed, setting)
-}
-
-/// Runs a seed's settings with another random schedule. Schedule 0 is the seed's own.
-#[cfg(test)]
+/// Runs a seed's settings with one random schedule. Schedule 0 is the seed's own.
 pub(super) fn run_schedule(seed: u64, schedule: u64, setting: &Setting) -> Outcome {
     let mut rng = Rng::with_seed(seed);
     let faults = FaultProfile::draw(&mut rng, setting.replicas, setting.durability);
@@ -39,7 +31,7 @@ pub(super) fn run_in(mut faults: FaultProfile, rng: Rng, seed: u64, setting: &Se
 
 /// Runs a seed with the model and with the bytecode. Returns the bytecode's outcome, with a violation if the runs differ.
 fn compare(seed: u64, setting: &Setting) -> Outcome {
-    let run = |programs, trace| run_once(seed, &Setting { programs, trace, ..*setting });
+    let run = |programs, trace| run_schedule(seed, 0, &Setting { programs, trace, ..*setting });
     let (model, mut bytecode) = (run(Programs::Whole, setting.trace), run(Programs::Bytecode, setting.trace));
     if is_same(&model, &bytecode) {
         return bytecode;
@@ -56,16 +48,8 @@ fn compare(seed: u64, setting: &Setting) -> Outcome {
 
 /// The trace hash covers all events, frames, verdicts, counters and memory. The other fields are its totals.
 fn is_same(a: &Outcome, b: &Outcome) -> bool {
-    let key = |outcome: &Outcome| {
-        (
-            outcome.trace_hash,
-            outcome.events,
-            outcome.ops,
-            outcome.answers,
-            outcome.virtual_ns,
-            outcome.coverage,
-        )
-    };
+    let key =
+        |run: &Outcome| (run.trace_hash, run.events, run.ops, run.answers, run.virtual_ns, run.coverage);
     key(a) == key(b) && a.verdicts == b.verdicts && a.violation == b.violation
 }
 

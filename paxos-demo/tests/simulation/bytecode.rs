@@ -10,9 +10,9 @@ use std::thread;
 
 use crate::privileged::privileged;
 use electrode::abi::Verdict;
+use electrode_replica::core::plant::Plant;
 use electrode_testkit::by_tier;
 use electrode_testkit::isolated;
-use paxos_demo::plant::Plant;
 use paxos_demo::simulate::{Coverage, Outcome, Programs, Setting, run_seed};
 
 fn seed_count() -> u64 {

@@ -2,7 +2,7 @@
 
 use electrode_replica::StateMachine;
 use electrode_testkit::isolated;
-use paxos_demo::state_machine::KvStore;
+use paxos_demo::store::KvStore;
 
 /// The allocator of `paxos-demo`.
 #[global_allocator]

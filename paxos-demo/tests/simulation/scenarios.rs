@@ -3,14 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use electrode_replica::core::plant::{Plant, Plants};
 use electrode_testkit::by_tier;
-use paxos_demo::plant::{Plant, Plants};
-use paxos_demo::simulate::scenario::{Scenario, ScenarioResult};
-
-/// Seeds vary only how long processes take to wake up.
-fn seeds() -> u64 {
-    by_tier(2, 8)
-}
+use paxos_demo::simulate::scenario::Scenario;
 
 fn scenarios() -> Vec<(String, Scenario)> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
@@ -18,7 +13,7 @@ fn scenarios() -> Vec<(String, Scenario)> {
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("a readable entry").path()).collect();
     paths.retain(|path| path.extension().is_some_and(|end| end == "txt"));
     paths.sort();
-    let only = std::env::var("STORY").unwrap_or_default();
+    let only = std::env::var("SCENARIO").unwrap_or_default();
     let named = paths.into_iter().map(|path| {
         let name = path.file_name().expect("a file").to_string_lossy().into_owned();
         let text = fs::read_to_string(&path).expect("a readable scenario");
@@ -28,81 +23,45 @@ fn scenarios() -> Vec<(String, Scenario)> {
     named.filter(|(name, _)| name.starts_with(&only)).collect()
 }
 
-/// The known defects of the paper's artifact and of the VR implementation that it builds on.
-const DEFECTS: [Plant; 15] = [
-    Plant::A1,
-    Plant::A2,
-    Plant::A3,
-    Plant::A4,
-    Plant::A5,
-    Plant::A6,
-    Plant::A7,
-    Plant::A8,
-    Plant::A9,
-    Plant::A11,
-    Plant::A17,
-    Plant::B1,
-    Plant::B2,
-    Plant::B3,
-    Plant::B4,
-];
-
 #[test]
 fn every_known_defect_has_scenario() {
+    use Plant::*;
+    // The defects of the paper's artifact and of the VR implementation that it builds on.
+    let defects = [A1, A2, A3, A4, A5, A6, A7, A8, A9, A11, A17, B1, B2, B3, B4];
     let covered: Vec<_> = scenarios().iter().map(|(_, scenario)| scenario.plant()).collect();
-    let defects = DEFECTS.iter().chain(Plant::ALL.iter().filter(|bug| bug.needs_scenario()));
-    let missing: Vec<_> = defects.filter(|defect| !covered.contains(defect)).collect();
-    assert!(missing.is_empty() || std::env::var_os("STORY").is_some(), "no scenario covers {missing:?}");
+    let required = defects.iter().chain(Plant::ALL.iter().filter(|bug| bug.needs_scenario()));
+    let missing: Vec<_> = required.filter(|bug| !covered.contains(bug)).collect();
+    assert!(missing.is_empty() || std::env::var_os("SCENARIO").is_some(), "no scenario covers {missing:?}");
 }
 
-fn trace(outcome: &ScenarioResult) -> String {
-    outcome.trace.join("\n")
-}
-
-/// Fails at the end, so that one run reports every failing scenario.
-fn fail_if_any(failures: &[String]) {
-    assert!(
-        failures.is_empty(),
-        "{}\n(`STORY=a1 cargo test --test simulation scenarios` runs one)",
-        failures.join("\n")
-    );
-}
-
-#[test]
-fn every_scenario_passes() {
-    let mut failures = Vec::new();
+/// Asserts that each scenario fails exactly if it runs with its bug. Reports all that do otherwise.
+fn run_all(with_bug: bool) {
+    let mut unexpected = Vec::new();
     for (name, scenario) in scenarios() {
-        for seed in 0..seeds() {
-            let outcome = scenario.run(seed, Plants::NONE);
-            if let Some(failure) = &outcome.spoiled {
-                println!("{name}, seed {seed}:\n{}", trace(&outcome));
-                failures.push(format!("{name}, seed {seed}: {failure}"));
+        // Seeds vary only how long processes take to wake up.
+        for seed in 0..by_tier(2, 8) {
+            let outcome = scenario.run(seed, if with_bug { scenario.plant().into() } else { Plants::NONE });
+            let result = outcome.spoiled.as_ref().map_or("passes".to_owned(), ToString::to_string);
+            println!("{name}, seed {seed}: {result}");
+            if outcome.spoiled.is_some() != with_bug {
+                println!("{}", outcome.trace.join("\n"));
+                unexpected.push(format!("{name}, seed {seed}: {result}"));
                 break;
             }
         }
     }
-    fail_if_any(&failures);
+    let hint = "`SCENARIO=a1 cargo test --test simulation scenarios` runs one";
+    assert!(unexpected.is_empty(), "{}\n({hint})", unexpected.join("\n"));
+}
+
+#[test]
+fn every_scenario_passes() {
+    run_all(false);
 }
 
 #[test]
 fn every_scenario_fails_with_its_bug() {
-    let mut failures = Vec::new();
-    for (name, scenario) in scenarios() {
-        for seed in 0..seeds() {
-            let outcome = scenario.run(seed, scenario.plant().into());
-            match &outcome.spoiled {
-                Some(failure) if seed == 0 => println!("{name}: {failure}"),
-                Some(_) => {}
-                None => {
-                    println!("{name}, seed {seed}:\n{}", trace(&outcome));
-                    failures
-                        .push(format!("{name}, seed {seed}: holds although {} is planted", scenario.plant()));
-                    break;
-                }
-            }
-        }
-    }
-    fail_if_any(&failures);
+    run_all(true);
 }
 
 /// Covers every partial partition of five members, including stars and chains.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use stateright::{Checker, HasDiscoveries, Model, Property};
+use stateright::{Checker, Model, Property};
 
 // Cluster IDs.
 const NONE: u8 = 0;
@@ -185,12 +185,8 @@ fn old_directory_cannot_stop_new_cluster() {
 #[test]
 fn planted_bugs_are_detected() {
     for (bug, steps) in [(Bug::P16, 2), (Bug::StaleAnnouncement, 3)] {
-        let found = |steps: usize| {
-            let only = HasDiscoveries::AnyOf([NEW_CLUSTER_SURVIVES].into());
-            let search = HandshakeModel { members: 3, new_members: 2, bug }.checker().finish_when(only);
-            // The depth counts states, and the checker does not evaluate the last one.
-            search.target_max_depth(steps + 2).spawn_bfs().join().discovery(NEW_CLUSTER_SURVIVES).is_some()
-        };
+        let model = || HandshakeModel { members: 3, new_members: 2, bug };
+        let found = |steps| crate::counterexample(model(), NEW_CLUSTER_SURVIVES, Some(steps)).is_some();
         assert!(found(steps) && !found(steps - 1), "{bug:?}");
     }
 }

@@ -3,7 +3,7 @@
 //! All clocks agree, because the implementation subtracts their possible drift from the lease. Packets can be
 //! delayed arbitrarily, and any replica may leave its view at any time.
 
-use stateright::{Checker, HasDiscoveries, Model, Property};
+use stateright::{Model, Property};
 
 /// The duration of a lease grant.
 const GRANT_TICKS: u8 = 2;
@@ -274,9 +274,7 @@ fn only_latest_leader_holds_lease() {
 fn planted_bugs_are_detected() {
     use Bug::{FromAcks, FromResend, IgnoresGrants, NoGrantOnStartView, RestartForgetsGrant};
     for bug in [FromAcks, FromResend, IgnoresGrants, RestartForgetsGrant, NoGrantOnStartView] {
-        let only = HasDiscoveries::AnyOf([ONLY_LATEST_LEADER].into());
-        let search = LeaseModel { bug, ..THREE }.checker().finish_when(only).spawn_bfs().join();
-        let path = search.discovery(ONLY_LATEST_LEADER).unwrap_or_else(|| panic!("{bug:?} is not noticed"));
-        println!("{bug:?}: {:?}", path.into_actions());
+        let path = crate::counterexample(LeaseModel { bug, ..THREE }, ONLY_LATEST_LEADER, None);
+        println!("{bug:?}: {:?}", path.unwrap_or_else(|| panic!("{bug:?} is not detected")));
     }
 }

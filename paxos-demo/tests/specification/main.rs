@@ -35,13 +35,12 @@ mod voters;
 
 use std::fmt::Debug;
 use std::hash::Hash;
-use std::num::NonZeroUsize;
 
 use bounds::Bounds;
 use electrode_testkit::{by_tier, is_full_tier};
 use planted_bugs::{EXPECTED, Expected};
 use properties::C1_KEPT;
-use specification::{Action, Specification};
+use specification::Specification;
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 /// Checks all properties of the specification within `bounds`.
@@ -69,12 +68,18 @@ where
     }
 }
 
-/// Returns a counterexample of at most `steps` actions, if there is one.
-fn counterexample(bounds: Bounds, property: &'static str, steps: usize) -> Option<Vec<Action>> {
-    // The depth counts states, and the checker does not evaluate the last one.
-    let depth = NonZeroUsize::new(steps + 2).expect("not zero");
-    let only = HasDiscoveries::AnyOf([property].into());
-    let checker = Specification { bounds }.checker().finish_when(only).target_max_depth(depth.get());
+/// Returns the shortest counterexample to `property`, optionally limited to `steps` actions.
+fn counterexample<M>(model: M, property: &'static str, steps: Option<usize>) -> Option<Vec<M::Action>>
+where
+    M: Model + Send + Sync + 'static,
+    M::State: Clone + Hash + PartialEq + Send + Sync,
+    M::Action: Clone + PartialEq,
+{
+    let mut checker = model.checker().finish_when(HasDiscoveries::AnyOf([property].into()));
+    if let Some(steps) = steps {
+        // The depth counts states, and the checker does not evaluate the last one.
+        checker = checker.target_max_depth(steps + 2);
+    }
     checker.spawn_bfs().join().discovery(property).map(|path| path.into_actions())
 }
 
@@ -121,13 +126,14 @@ fn planted_bugs_are_detected() {
         let claims =
             [Some((*property, *steps)), lost.filter(|_| is_full_tier()).map(|steps| (C1_KEPT, steps))];
         for (property, steps) in claims.into_iter().flatten() {
-            let Some(path) = counterexample(*bounds, property, steps) else {
+            let within = |steps| counterexample(Specification { bounds: *bounds }, property, Some(steps));
+            let Some(path) = within(steps) else {
                 panic!("{bug:?} is not noticed by \"{property}\" within {steps} steps");
             };
             println!("{bug:?}: {property}");
             path.iter().for_each(|action| println!("    {action:?}"));
             if is_full_tier() {
-                let shorter = counterexample(*bounds, property, steps - 1).map(|path| path.len());
+                let shorter = within(steps - 1).map(|path| path.len());
                 assert_eq!(shorter, None, "{bug:?} is noticed by \"{property}\" sooner");
             }
         }

@@ -3,7 +3,7 @@
 //! One read arrives at the last replica, at any time. Queries and responses can be delayed arbitrarily, and
 //! any replica may leave its view at any time. The main model shows that view changes preserve committed ops.
 
-use stateright::{Checker, HasDiscoveries, Model, Property};
+use stateright::{Model, Property};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
@@ -212,9 +212,7 @@ fn follower_read_sees_all_committed_ops() {
 #[test]
 fn planted_bugs_are_detected() {
     for bug in [Bug::TooFew, Bug::EarlyQuery, Bug::OwnTail] {
-        let only = HasDiscoveries::AnyOf([FRESH].into());
-        let search = ReadModel { bug, ..THREE }.checker().finish_when(only).spawn_bfs().join();
-        let path = search.discovery(FRESH).unwrap_or_else(|| panic!("{bug:?} is not noticed"));
-        println!("{bug:?}: {:?}", path.into_actions());
+        let path = crate::counterexample(ReadModel { bug, ..THREE }, FRESH, None);
+        println!("{bug:?}: {:?}", path.unwrap_or_else(|| panic!("{bug:?} is not detected")));
     }
 }

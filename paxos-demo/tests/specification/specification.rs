@@ -94,7 +94,7 @@ impl Model for Specification {
             Action::Arrive { at, prepare } => kernel::arrive(bounds, &mut state, at, prepare),
             Action::Run { at, cpu } => kernel::run(bounds, &mut state, at, cpu),
             Action::Propose { at } => normal::propose(bounds, &mut state, at),
-            Action::Drain { at } => normal::drain(bounds, &mut state, at),
+            Action::Drain { at } => kernel::drain(bounds, &mut state, at),
             Action::SlowAppend { at, prepare } => {
                 if !normal::slow_append(bounds, &mut state, at, prepare) {
                     return None;

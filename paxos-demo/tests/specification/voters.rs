@@ -3,7 +3,7 @@
 //! A log entry is either a normal op or a new set of voters. Acks and votes can be delayed or lost, and a
 //! deposed leader may continue indefinitely.
 
-use stateright::{Checker, HasDiscoveries, Model, Property};
+use stateright::{Model, Property};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
@@ -258,10 +258,8 @@ fn membership_changes_preserve_committed_ops() {
 #[test]
 fn planted_bugs_are_detected() {
     for bug in [Bug::TwoAtOnce, Bug::ByInitialVoters, Bug::ByOwnLog] {
-        let only = HasDiscoveries::AnyOf([KEPT].into());
-        let search = MembershipModel { bug, ..FOUR }.checker().finish_when(only).spawn_bfs().join();
-        let path = search.discovery(KEPT).unwrap_or_else(|| panic!("{bug:?} is not noticed"));
-        println!("{bug:?}, {} states: {:?}", search.unique_state_count(), path.into_actions());
+        let path = crate::counterexample(MembershipModel { bug, ..FOUR }, KEPT, None);
+        println!("{bug:?}: {:?}", path.unwrap_or_else(|| panic!("{bug:?} is not detected")));
     }
 }
 

@@ -65,7 +65,7 @@ pub fn optional<T: Copy>(values: &[T]) -> Vec<Option<T>> {
 /// Returns the variants of one setting that are compared with each other, and must therefore run back to back.
 fn variants(args: &BenchArgs, setting: &Setting) -> Vec<(BackendChoice, OffloadChoice, Setting)> {
     let settings = vary(vec![*setting], &args.durability, |s, durability| s.durability = durability);
-    let settings = vary(settings, &args.authentication, |s, keys| s.authentication = keys == Switch::On);
+    let settings = vary(settings, &args.authentication, |s, auth| s.authentication = auth == Switch::On);
     let settings = vary(settings, &args.read_leases, |s, leases| s.no_leases = leases == Switch::Off);
     let settings = vary(settings, &args.kernel_reads, |s, kernel| s.no_kernel_reads = kernel == Switch::Off);
     let settings =
@@ -102,7 +102,6 @@ pub fn distinct<T: PartialEq>(values: impl IntoIterator<Item = T>) -> Vec<T> {
 mod tests {
     use super::*;
     use crate::lab::args::parse_options as args;
-    use electrode_replica::node::config::Durability;
 
     #[test]
     fn backends_alternate_order() {
@@ -119,21 +118,6 @@ mod tests {
     }
 
     #[test]
-    fn authentication_variants_are_adjacent() {
-        let plan =
-            plan(&args("--replicas 3 --clients 1,16 --backends udp,ebpf --authentication off,on --repeat 2"));
-        assert_eq!(plan.len(), 2 * 2 * 2 * 2);
-        for chunk in plan.chunks(4) {
-            let with: Vec<_> = chunk.iter().filter(|spec| spec.setting.authentication).collect();
-            assert_eq!(with.len(), 2);
-            assert_ne!(with[0].backend, with[1].backend);
-            assert!(chunk.iter().all(|spec| spec.setting.clients == chunk[0].setting.clients));
-            assert!(chunk.iter().all(|spec| spec.repeat == chunk[0].repeat));
-        }
-        assert!(!plan[0].setting.authentication && plan[8].setting.authentication, "the order alternates");
-    }
-
-    #[test]
     fn rates_and_single_offloads_get_own_runs() {
         let plan = plan(&args("--replicas 3 --clients 64 --rate 1000,2000 --each-offload --repeat 1"));
         let runs: Vec<_> = plan
@@ -146,14 +130,16 @@ mod tests {
     }
 
     #[test]
-    fn durability_variants_are_adjacent() {
-        let plan = plan(&args("--replicas 3 --backends udp,ebpf --durability memory,disk --repeat 1"));
-        for chunk in plan.chunks(4) {
-            assert_eq!(distinct(chunk.iter().map(|spec| spec.setting.clients)).len(), 1);
-            let actual: Vec<_> = chunk.iter().map(|spec| (spec.setting.durability, spec.backend)).collect();
-            let with = |durability| [(durability, BackendChoice::Udp), (durability, BackendChoice::Ebpf)];
-            assert_eq!(actual, [with(Durability::Memory), with(Durability::Disk)].concat());
+    fn compared_variants_are_adjacent() {
+        let plan = plan(&args(
+            "--replicas 3 --clients 1,16 --authentication off,on --durability memory,disk --repeat 2",
+        ));
+        assert_eq!(plan.len(), 4 * 8);
+        for variants in plan.chunks(8) {
+            assert_eq!(distinct(variants.iter().map(|spec| (spec.repeat, spec.setting.clients))).len(), 1);
+            assert_eq!(distinct(variants.iter().map(|spec| (spec.backend, spec.setting))).len(), 8);
         }
+        assert!(!plan[0].setting.authentication && plan[16].setting.authentication, "the order alternates");
     }
 
     #[test]

@@ -6,6 +6,7 @@
 mod canvas;
 mod guarantees;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use self::canvas::{Bar, Curve, Plot, Point, Scale};
@@ -124,10 +125,8 @@ fn describe_host(host: &Host) -> String {
 /// Returns every chart for which there are enough runs, with its file name.
 fn charts(reports: &[Report]) -> Vec<(String, Plot)> {
     let mut found = Vec::new();
-    let mut replicas: Vec<usize> =
+    let replicas: BTreeSet<usize> =
         reports.iter().flat_map(|report| &report.runs).map(|run| run.setting.replicas).collect();
-    replicas.sort_unstable();
-    replicas.dedup();
     for count in replicas {
         let chart = latency_by_throughput(reports, count);
         found.extend(chart.map(|chart| (format!("latency-throughput-{count}"), chart)));
@@ -168,16 +167,12 @@ fn sweep(reports: &[Report], axis: &Axis, wanted: impl Fn(&Setting) -> bool) -> 
     for report in reports {
         let varied = |run: &&Run| wanted(&run.setting) && (axis.value)(&run.setting).is_some();
         let runs: Vec<&Run> = report.runs.iter().filter(varied).collect();
-        let mut keys: Vec<Setting> = runs.iter().map(|run| key(run)).collect();
-        keys.sort_unstable();
-        keys.dedup();
+        let keys: BTreeSet<Setting> = runs.iter().map(|run| key(run)).collect();
         for setting in keys {
             let sweep: Vec<Run> =
                 runs.iter().filter(|run| key(run) == setting).map(|run| (*run).clone()).collect();
-            let mut values: Vec<u64> =
+            let values: BTreeSet<u64> =
                 sweep.iter().filter_map(|run| (axis.value)(&run.setting)).map(|value| value as u64).collect();
-            values.sort_unstable();
-            values.dedup();
             sweeps.push((values.len(), setting, sweep));
         }
     }
@@ -306,9 +301,7 @@ fn latency_by_throughput(reports: &[Report], replicas: usize) -> Option<Plot> {
             curves.push(Curve { name: format!("{name} {suffix}"), colour, thin, points });
         }
     }
-    let mut clients: Vec<usize> = runs.iter().map(|run| run.setting.clients).collect();
-    clients.sort_unstable();
-    clients.dedup();
+    let clients: BTreeSet<usize> = runs.iter().map(|run| run.setting.clients).collect();
     let clients = clients.iter().map(usize::to_string).collect::<Vec<_>>().join(", ");
     let title = format!("{}; points: {clients} clients", describe_setting(&setting, CLIENTS.label));
     Some(Plot::curves(title, ["requests/s", "latency, us"], Scale::Logarithmic, curves))

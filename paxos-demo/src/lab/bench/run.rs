@@ -21,16 +21,14 @@ use electrode_replica::node::process::NodeStatus;
 
 /// How long replicas may take to reach the same state after the load ends.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(10);
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct RunSpec {
-    /// The network backend.
     pub backend: BackendChoice,
     /// The parameters that comparable runs share.
     pub setting: Setting,
-    /// The enabled offloads.
     pub offloads: OffloadChoice,
     /// Where the ingress programs are attached.
     pub hook: HookChoice,
@@ -53,7 +51,6 @@ impl RunSpec {
 /// The measurements and check results of a run.
 #[derive(Clone, Debug)]
 pub struct Measured {
-    /// The entry for the report.
     pub run: Run,
     /// The number of responses checked.
     pub checked: u64,
@@ -276,38 +273,13 @@ fn same_state(statuses: &[Option<NodeStatus>]) -> Option<Result<(), String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use electrode::types::{OpNumber, ReplicaId, View};
-    use electrode_replica::core::status::{Counters, Status};
-    use electrode_replica::digest::Digest;
-    use electrode_replica::node::process::Node;
 
     fn status(id: u8, applied: u64, contents: u64, syscalls: u64) -> NodeStatus {
-        NodeStatus {
-            replica: Status {
-                id: ReplicaId(id),
-                view: View(0),
-                last_normal_view: View(0),
-                role: if id == 0 { RoleName::Leader } else { RoleName::Follower },
-                leader: ReplicaId(0),
-                last_op: OpNumber(applied),
-                commit: OpNumber(applied),
-                applied: OpNumber(applied),
-                digest: Digest { history: 1, contents },
-                log_first_op: OpNumber(1),
-                log_bytes: 0,
-                keys: 0,
-                state_bytes: 0,
-                state_bytes_max: None,
-                refused_writes: 0,
-                voters: None,
-                transfer: None,
-                observes: false,
-                client_sessions: 0,
-                diverged: None,
-                counters: Counters::default(),
-            },
-            node: Node { backend: "udp".into(), syscalls, ..Node::default() },
-        }
+        let NodeStatus { mut replica, mut node } = crate::lab::fixtures::status(id);
+        (replica.last_op.0, replica.applied.0) = (applied, applied);
+        replica.digest.contents = contents;
+        node.syscalls = syscalls;
+        NodeStatus { replica, node }
     }
 
     #[test]

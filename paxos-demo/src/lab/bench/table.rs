@@ -4,22 +4,21 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{CellAlignment, Table};
 
 use super::plan::distinct;
-use crate::lab::report::{BASELINE, Report, Run, Series, Setting, Summary, median, series};
+use crate::lab::report::{BASELINE, Latency, Report, Run, Series, Setting, Summary, median, series};
 use electrode_replica::node::config::{Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT};
 
 /// Summarises a run in one line.
 pub fn one_line(run: &Run) -> String {
-    let mut line = format!(
-        "{} requests/s, p50 {} us, p99 {} us, {} us CPU per request",
-        grouped(run.throughput_rps),
-        short(run.latency_us.p50),
-        short(run.latency_us.p99),
-        short(run.cpu_us_per_request)
-    );
+    let mut line = key_figures(run.throughput_rps, run.latency_us, run.cpu_us_per_request);
     if run.errors > 0 {
         line.push_str(&format!(", {} ERRORS", run.errors));
     }
     line
+}
+
+pub(crate) fn key_figures(throughput_rps: f64, latency_us: Latency, cpu_us: f64) -> String {
+    let [p50, p99, cpu] = [latency_us.p50, latency_us.p99, cpu_us].map(short);
+    format!("{} requests/s, p50 {p50} us, p99 {p99} us, {cpu} us CPU per request", grouped(throughput_rps))
 }
 
 /// Returns a table with one row per setting and backend: medians over the repeats, and ratios of paired runs.
@@ -195,18 +194,11 @@ fn precise(value: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::report::{Host, tests::run};
+    use crate::lab::fixtures::{host, run};
 
     fn report() -> Report {
-        let host = Host {
-            kernel: "6.18".into(),
-            cpus: 2,
-            hook: "tc".into(),
-            fabric: "bridge".into(),
-            commit: String::new(),
-        };
         let runs = vec![run("udp", 0, 10_000.0), run("ebpf", 0, 25_000.0), run("udp", 1, 10_000.0)];
-        Report::new(host, runs)
+        Report::new(host(), runs)
     }
 
     #[test]

@@ -50,7 +50,7 @@ pub fn check_speedup(report: &Report, floor: f64, repeats: usize) -> Option<Stri
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::report::tests::{host, run};
+    use crate::lab::fixtures::{host, run};
 
     #[test]
     fn ratio_below_floor_fails() {

@@ -15,30 +15,16 @@ use electrode_replica::node::key_file::KeyFileError;
 pub enum ClusterError {
     /// The backend needs virtual hosts, which cannot be created.
     #[error("the {backend} backend needs a network namespace for each replica: {source}")]
-    Fabric {
-        /// The requested backend.
-        backend: BackendChoice,
-        /// The cause.
-        source: FabricError,
-    },
-    /// A namespace cannot be used.
+    Fabric { backend: BackendChoice, source: FabricError },
     #[error(transparent)]
     Netns(#[from] FabricError),
     /// A port is in use.
     #[error("port {port} on 127.0.0.1 is in use: {source}; choose another with --resp-port")]
-    PortTaken {
-        /// The port.
-        port: u16,
-        /// The underlying error.
-        source: io::Error,
-    },
-    /// The key file cannot be created or read.
+    PortTaken { port: u16, source: io::Error },
     #[error(transparent)]
     KeyFile(#[from] KeyFileError),
-    /// The replicas cannot run as the requested user.
     #[error(transparent)]
     Privileges(#[from] PrivilegeError),
-    /// The configuration is invalid or cannot be written.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// Native XDP is unavailable on the virtual hosts.
@@ -46,24 +32,14 @@ pub enum ClusterError {
     XdpPorts(String),
     /// A replica exited.
     #[error("replica {id} exited with {status}; its log:\n{log}")]
-    Died {
-        /// The replica's index.
-        id: usize,
-        /// The exit status.
-        status: std::process::ExitStatus,
-        /// The last lines of its output.
-        log: String,
-    },
+    Died { id: usize, status: std::process::ExitStatus, log: String },
     /// The group did not become ready.
     #[error("the group is not ready after {waited_s} s: {state}. Log of replica {silent}:\n{log}")]
     NotReady {
-        /// The time waited, in seconds.
         waited_s: u64,
-        /// The role and view of each replica.
         state: String,
         /// The first replica that is not ready.
         silent: usize,
-        /// The last lines of that replica's output.
         log: String,
     },
     /// Another cluster uses the directory.
@@ -71,21 +47,13 @@ pub enum ClusterError {
         "{} is in use by another `paxos-demo cluster`: stop that one first, or choose another --data-dir",
         dir.display()
     )]
-    InUse {
-        /// The directory.
-        dir: PathBuf,
-    },
+    InUse { dir: PathBuf },
     /// No `cluster` is running in the directory.
     #[error(
         "no `paxos-demo cluster` is running in {}: {source}. Start one with `paxos-demo cluster --data-dir \
          DIR`; restart independently started replicas one at a time with `paxos-demo stop`", dir.display()
     )]
-    NoCluster {
-        /// The directory.
-        dir: PathBuf,
-        /// The underlying error.
-        source: io::Error,
-    },
+    NoCluster { dir: PathBuf, source: io::Error },
     /// A rolling restart was aborted.
     #[error("not all replicas were restarted: {0}. The group keeps running; fix the cause and retry")]
     NotRestarted(String),
@@ -94,23 +62,13 @@ pub enum ClusterError {
     Needed(String),
     /// A replica exits after every restart.
     #[error("replica {id} exits repeatedly; its log:\n{log}\n")]
-    KeepsEnding {
-        /// The replica's index.
-        id: usize,
-        /// The last lines of its output.
-        log: String,
-    },
+    KeepsEnding { id: usize, log: String },
     /// The user requested a stop.
     #[error("interrupted")]
     Interrupted,
     /// A system call failed.
     #[error("cannot {action}: {source}")]
-    System {
-        /// The operation.
-        action: String,
-        /// The underlying error.
-        source: io::Error,
-    },
+    System { action: String, source: io::Error },
 }
 
 impl ClusterError {

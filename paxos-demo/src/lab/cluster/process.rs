@@ -222,12 +222,7 @@ mod tests {
     fn output_of_exited_child_is_kept() {
         let dir = tempfile::tempdir().unwrap();
         let mut child = sh("echo out; echo because >&2; exit 3", &dir.path().join("log"));
-        let status = loop {
-            if let Some(status) = child.exited().unwrap() {
-                break status;
-            }
-            std::thread::sleep(Duration::from_millis(2));
-        };
+        let status = child.child.wait().unwrap();
         assert_eq!(status.code(), Some(3));
         assert_eq!(child.log_tail(), "out\nbecause");
     }
@@ -237,12 +232,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("log");
         let mut child = std::thread::spawn(move || sh("exec sleep 600", &log)).join().unwrap();
-        let status = loop {
-            if let Some(status) = child.exited().unwrap() {
-                break status;
-            }
-            std::thread::sleep(Duration::from_millis(2));
-        };
+        let status = child.child.wait().unwrap();
         assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(libc::SIGKILL));
     }
 }

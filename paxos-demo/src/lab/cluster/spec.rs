@@ -14,19 +14,15 @@ use electrode_replica::node::config::{
 /// The parameters of a local cluster.
 #[derive(Clone, Debug)]
 pub struct Spec {
-    /// The number of members.
     pub replicas: usize,
     /// The number of learners, which are the last members.
     pub observers: usize,
-    /// The network backend.
     pub backend: BackendChoice,
     /// Where the ingress programs are attached.
     pub hook: HookChoice,
     /// How programs are attached at TC.
     pub tc: TcChoice,
-    /// The enabled offloads.
     pub offloads: OffloadChoice,
-    /// The durability mode.
     pub durability: Durability,
     /// How the leader fills a Prepare.
     pub batching: Batching,
@@ -34,13 +30,10 @@ pub struct Spec {
     pub read_leases: bool,
     /// Whether the kernel read cache is enabled.
     pub kernel_reads: bool,
-    /// Whether followers serve reads.
     pub follower_reads: bool,
     /// Threads that send a leader's Prepares.
     pub leader_threads: u8,
-    /// The group's timeouts.
     pub timeouts: Timeouts,
-    /// Slots of a replica's log.
     pub log_slots: u32,
     /// The MTU of the virtual network and of the group.
     pub mtu: u32,

@@ -25,7 +25,6 @@ const COLUMNS: [&str; 10] = [
 pub struct GroupsReport {
     /// The format version, 1.
     pub schema: u32,
-    /// The machine.
     pub host: Host,
     /// Every run, in the order in which they ran.
     pub runs: Vec<GroupsRun>,
@@ -40,7 +39,6 @@ pub struct GroupsRun {
     pub backend: String,
     /// Groups on the same hosts.
     pub groups: u16,
-    /// The leader placement.
     pub leaders: Leaders,
     /// Members of each group.
     pub replicas: usize,
@@ -71,19 +69,13 @@ pub struct GroupsRun {
 /// The medians for one backend, group count and leader placement.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Line {
-    /// The backend.
     pub backend: String,
-    /// The number of groups.
     pub groups: u16,
-    /// The leader placement.
     pub leaders: Leaders,
     /// Total requests per second.
     pub throughput_rps: f64,
-    /// Median latency.
     pub p50_us: f64,
-    /// 99th percentile.
     pub p99_us: f64,
-    /// CPU time per request.
     pub cpu_us_per_request: f64,
     /// Program runs on other groups' packets, per request.
     pub foreign_per_request: f64,
@@ -143,11 +135,11 @@ fn summarise(runs: &[GroupsRun]) -> Vec<Line> {
     let seen = crate::lab::bench::plan::distinct(runs.iter().map(key));
     let line = |(backend, groups, leaders): (String, u16, Leaders)| {
         let runs_of = |backend: &str| {
-            let of = (backend.to_owned(), groups, leaders);
-            runs.iter().filter(|run| key(run) == of).collect::<Vec<_>>()
+            let wanted = (backend.to_owned(), groups, leaders);
+            runs.iter().filter(|run| key(run) == wanted).collect::<Vec<_>>()
         };
         let own = runs_of(&backend);
-        let of = |value: fn(&GroupsRun) -> f64| {
+        let median_of = |value: fn(&GroupsRun) -> f64| {
             round(median(&own.iter().map(|run| value(run)).collect::<Vec<_>>()).unwrap_or(0.0), 2)
         };
         let base = runs_of(BASELINE);
@@ -158,11 +150,11 @@ fn summarise(runs: &[GroupsRun]) -> Vec<Line> {
         };
         let throughput_ratio = if backend == BASELINE { None } else { ratio() };
         Line {
-            throughput_rps: of(|run| run.throughput_rps),
-            p50_us: of(|run| run.latency_us.p50),
-            p99_us: of(|run| run.latency_us.p99),
-            cpu_us_per_request: of(|run| run.cpu_us_per_request),
-            foreign_per_request: of(|run| run.foreign_per_request),
+            throughput_rps: median_of(|run| run.throughput_rps),
+            p50_us: median_of(|run| run.latency_us.p50),
+            p99_us: median_of(|run| run.latency_us.p99),
+            cpu_us_per_request: median_of(|run| run.cpu_us_per_request),
+            foreign_per_request: median_of(|run| run.foreign_per_request),
             view_changes: own.iter().map(|run| run.view_changes).sum(),
             throughput_ratio,
             backend,

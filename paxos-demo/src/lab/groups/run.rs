@@ -11,7 +11,7 @@ use crate::lab::bench::BenchError;
 use crate::lab::bench::progress::Progress;
 use crate::lab::bench::run::{self, check_backend, check_counters, converge};
 use crate::lab::bench::under_load::under_load;
-use crate::lab::cluster::{Cluster, ClusterError, Site};
+use crate::lab::cluster::{self, Cluster, ClusterError, Site};
 use crate::lab::measure::MachineCpu;
 use crate::lab::report::{Batch, Latency, round};
 use crate::lab::stop::Stop;
@@ -27,11 +27,8 @@ const PAYLOAD_BYTES: usize = 64;
 /// The parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Spec {
-    /// The network backend.
     pub backend: BackendChoice,
-    /// The number of groups.
     pub groups: u16,
-    /// The leader placement.
     pub leaders: Leaders,
     /// Members per group.
     pub replicas: usize,
@@ -59,7 +56,6 @@ impl std::fmt::Display for Spec {
 /// The measurements and check results of a run.
 #[derive(Clone, Debug)]
 pub struct Measured {
-    /// The entry for the report.
     pub run: GroupsRun,
     /// Descriptions of the failed checks.
     pub problems: Vec<String>,
@@ -70,11 +66,7 @@ pub struct Measured {
 }
 
 /// Starts the groups of `spec`, one after the other, on hosts that they share.
-pub fn start(
-    spec: &Spec,
-    template: &crate::lab::cluster::Spec,
-    stop: &Stop,
-) -> Result<Vec<Cluster>, BenchError> {
+pub fn start(spec: &Spec, template: &cluster::Spec, stop: &Stop) -> Result<Vec<Cluster>, BenchError> {
     let hosts = FabricConfig { hosts: spec.replicas + 1, ..FabricConfig::default() };
     let failed = |source| ClusterError::Fabric { backend: spec.backend, source };
     let fabric = Fabric::new(hosts).and_then(Fabric::with_multicast_routes).map_err(failed)?;
@@ -93,8 +85,7 @@ pub fn start(
 
 /// Starts the groups, loads them, checks them and removes them.
 pub fn measure(spec: &Spec, stop: &Stop, progress: &mut Progress) -> Result<Measured, BenchError> {
-    let template = crate::lab::cluster::Spec::new(spec.replicas)
-        .map_err(BenchError::system("locate this executable"))?;
+    let template = cluster::Spec::new(spec.replicas).map_err(BenchError::system("locate this executable"))?;
     let mut clusters = start(spec, &template, stop)?;
     let before = statuses(&clusters)?;
     before.iter().try_for_each(|group| check_backend(spec.backend, group))?;
@@ -231,66 +222,32 @@ fn load(
 mod tests {
     use super::*;
 
-    fn outcome(requests: u64) -> Outcome {
-        Outcome {
-            requests,
-            seconds: 1.0,
-            checked: requests,
-            errors: 0,
-            error_samples: Vec::new(),
-            retries: 0,
-            p99_by_second: Vec::new(),
-            latency: hdrhistogram::Histogram::new(3).unwrap(),
-        }
-    }
-
-    /// Returns the problems of two single-replica groups after `change`.
-    fn problems_after(
-        change: impl FnOnce(&mut [Outcome], &mut [Result<(), String>], &mut [Vec<NodeStatus>]),
-    ) -> (Vec<String>, u64) {
-        let (mut outcomes, mut converged) = (vec![outcome(7), outcome(9)], vec![Ok(()), Ok(())]);
-        let mut before = vec![vec![crate::lab::soak::tests::status()]; 2];
+    #[test]
+    fn problems_are_counted_and_name_their_group() {
+        let mut outcomes = vec![Outcome { requests: 7, ..Outcome::default() }; 2];
+        let mut before = vec![vec![crate::lab::fixtures::status(0)]; 2];
         // View changes before the load do not count.
         before[0][0].replica.counters.view_changes = 1;
+        let problems = |outcomes: &[_], converged: &[_], after: &[_]| {
+            Observations { outcomes, converged, before: &before, after }.problems()
+        };
+        assert_eq!(problems(&outcomes, &[Ok(()), Ok(())], &before), (vec![], 0));
+
+        outcomes[0].errors = 3;
+        outcomes[0].error_samples.push("timeout".to_owned());
+        outcomes[1].requests = 0;
         let mut after = before.clone();
-        change(&mut outcomes, &mut converged, &mut after);
-        let observed =
-            Observations { outcomes: &outcomes, converged: &converged, before: &before, after: &after };
-        observed.problems()
-    }
-
-    #[test]
-    fn problems_name_their_group() {
-        assert_eq!(problems_after(|_, _, _| ()), (vec![], 0));
-        let problem = |text: &str, errors| (vec![text.to_owned()], errors);
-        assert_eq!(
-            problems_after(|state, _, _| state[1] = outcome(0)),
-            problem("group 2: no response in the measurement window", 1)
-        );
-        let add_errors = |state: &mut [Outcome]| {
-            state[0].errors = 3;
-            state[0].error_samples.push("no answer".to_owned());
-        };
-        assert_eq!(problems_after(|state, _, _| add_errors(state)), problem("group 1: no answer", 3));
-        assert_eq!(
-            problems_after(|_, state, _| state[0] = Err("apart".to_owned())),
-            problem("group 1: apart", 1)
-        );
-        let misdeliver = |state: &mut NodeStatus| {
-            state.node.verdicts.insert("pass_config".to_owned(), 4);
-        };
-        assert_eq!(
-            problems_after(|_, _, state| misdeliver(&mut state[1][0])),
-            problem("group 2: received 4 packets of another group", 4)
-        );
-    }
-
-    #[test]
-    fn view_change_during_run_is_reported() {
-        let change_views = |state: &mut [Vec<NodeStatus>]| state[1][0].replica.counters.view_changes += 2;
-        assert_eq!(
-            problems_after(|_, _, state| change_views(state)),
-            (vec!["2 view changes under load".to_owned()], 0)
-        );
+        after[1][0].node.verdicts.insert("pass_config".to_owned(), 4);
+        after[1][0].replica.counters.view_changes = 2;
+        let (texts, errors) = problems(&outcomes, &[Err("diverged".to_owned()), Ok(())], &after);
+        let expected = [
+            "group 1: timeout",
+            "group 1: diverged",
+            "group 2: no response in the measurement window",
+            "group 2: received 4 packets of another group",
+            "2 view changes under load",
+        ];
+        assert_eq!(texts, expected);
+        assert_eq!(errors, 3 + 1 + 1 + 4);
     }
 }

@@ -19,11 +19,8 @@ impl Repeat for Run {
 /// The key that identifies all repeats of a run.
 #[derive(Copy, Clone, Debug, PartialEq)]
 pub struct Series<'r> {
-    /// The backend.
     pub backend: &'r str,
-    /// Offloads that were on.
     pub offloads: &'r [String],
-    /// The runs' parameters.
     pub setting: Setting,
 }
 
@@ -73,9 +70,7 @@ pub fn series(runs: &[Run]) -> Vec<Series<'_>> {
 /// Ratios of one backend to the baseline in one setting.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Summary {
-    /// The backend.
     pub backend: String,
-    /// Offloads that were on.
     #[serde(default)]
     pub offloads: Vec<String>,
     /// The baseline's backend: [`BASELINE`] in the same setting, or the same backend with one feature disabled.
@@ -95,14 +90,12 @@ pub struct Summary {
     /// Whether the baseline's leader had a separate TX thread.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub vs_two_threads: bool,
-    /// The runs' parameters.
     #[serde(flatten)]
     pub setting: Setting,
     /// The number of repeats in which both ran.
     pub pairs: usize,
     /// Median throughput ratio; above 1 is better.
     pub throughput_ratio: f64,
-    /// Quartiles of the throughput ratio.
     pub throughput_ratio_quartiles: [f64; 2],
     /// Median ratio of the median latencies; below 1 is better.
     pub p50_ratio: f64,

@@ -1,68 +1,10 @@
-//! Tests of the report's schema and statistics, and fixtures for other tests.
+//! Tests of the report's schema and statistics.
 
 use super::*;
+use crate::lab::fixtures::{host, run, setting};
 use electrode_replica::node::config::OffloadChoice;
 use proptest::prelude::*;
 use serde_json::json;
-
-fn setting() -> Setting {
-    Setting {
-        reads: None,
-        no_leases: false,
-        no_kernel_reads: false,
-        two_threads: false,
-        apart: false,
-        generators: None,
-        replicas: 5,
-        clients: 16,
-        rate_rps: None,
-        payload_bytes: 64,
-        batch: Batch(Batching::One),
-        durability: Durability::Memory,
-        authentication: false,
-        log_slots: LOG_SLOTS_DEFAULT,
-        mtu: None,
-        keys: None,
-    }
-}
-
-pub(crate) fn run(backend: &str, repeat: usize, rps: f64) -> Run {
-    Run {
-        backend: backend.to_owned(),
-        offloads: if backend == "ebpf" { OffloadChoice::ALL.names() } else { vec![] },
-        hook: String::new(),
-        setting: setting(),
-        repeat,
-        seconds: 5.0,
-        requests: (rps * 5.0) as u64,
-        errors: 0,
-        retries: 0,
-        throughput_rps: rps,
-        latency_us: Latency {
-            p50: 1e6 / rps,
-            p90: 2e6 / rps,
-            p99: 3e6 / rps,
-            p999: 4e6 / rps,
-            max: 5e6 / rps,
-        },
-        cpu_us_per_request: 2e6 / rps,
-        leader_cpu_us_per_request: 0.0,
-        leader_user_us_per_request: 0.0,
-        follower_cpu_us_per_request: 0.0,
-        leader_syscalls_per_request: 3.0,
-        follower_syscalls_per_request: 0.5,
-    }
-}
-
-pub(crate) fn host() -> Host {
-    Host {
-        kernel: "6.18.0".into(),
-        cpus: 2,
-        hook: "tc".into(),
-        fabric: "bridge".into(),
-        commit: "abc1234".into(),
-    }
-}
 
 #[test]
 fn schema_1_round_trips() {
@@ -145,58 +87,31 @@ fn only_same_repeat_and_setting_are_paired() {
 }
 
 #[test]
-fn authentication_gets_its_own_ratio() {
-    let authenticated = |backend, repeat, rps| {
-        let run = run(backend, repeat, rps);
-        Run { setting: Setting { authentication: true, ..run.setting }, ..run }
-    };
-    let runs = [
-        run("udp", 0, 100.0),
-        run("ebpf", 0, 200.0),
-        authenticated("ebpf", 0, 180.0),
-        authenticated("udp", 0, 90.0),
-    ];
-    let ratio = |summary: &Summary| {
-        let Summary { backend, vs, vs_authentication, setting, throughput_ratio, .. } = summary;
-        (backend.clone(), setting.authentication, vs.clone(), *vs_authentication, *throughput_ratio)
-    };
-    let ratios: Vec<_> = summarise(&runs).iter().map(ratio).collect();
-    let expected = [
-        ("ebpf", false, "udp", false, 2.0),
-        ("ebpf", true, "udp", true, 2.0),
-        ("ebpf", true, "ebpf", false, 0.9),
-        ("udp", true, "udp", false, 0.9),
-    ];
-    let expected = expected
-        .map(|(subject, auth, vs, vs_auth, ratio)| (subject.to_owned(), auth, vs.to_owned(), vs_auth, ratio));
-    assert_eq!(ratios, expected);
-}
-
-#[test]
-fn durability_gets_its_own_ratio() {
-    let on_disk = |backend, rps| {
-        let run = run(backend, 0, rps);
-        Run { setting: Setting { durability: Durability::Disk, ..run.setting }, ..run }
-    };
-    let runs = [run("udp", 0, 100.0), run("ebpf", 0, 200.0), on_disk("ebpf", 60.0), on_disk("udp", 40.0)];
-    let ratio = |s: &Summary| (s.backend.clone(), s.vs.clone(), s.vs_durability, s.throughput_ratio);
-    let ratios: Vec<_> = summarise(&runs).iter().map(ratio).collect();
-    let (memory, disk) = (Durability::Memory, Durability::Disk);
-    let expected = [
-        ("ebpf", "udp", memory, 2.0),
-        ("ebpf", "udp", disk, 1.5),
-        ("ebpf", "ebpf", memory, 0.3),
-        ("udp", "udp", memory, 0.4),
-    ];
-    assert_eq!(
-        ratios,
-        expected.map(|(subject, vs, durability, ratio)| (
-            subject.to_owned(),
-            vs.to_owned(),
-            durability,
-            ratio
-        ))
-    );
+fn authentication_and_durability_get_their_own_ratios() {
+    let plain = setting();
+    for variant in
+        [Setting { authentication: true, ..plain }, Setting { durability: Durability::Disk, ..plain }]
+    {
+        let varied = |backend, rps| Run { setting: variant, ..run(backend, 0, rps) };
+        let summaries = summarise(&[
+            run("udp", 0, 100.0),
+            run("ebpf", 0, 200.0),
+            varied("ebpf", 60.0),
+            varied("udp", 40.0),
+        ]);
+        let ratios = summaries.iter().map(|s| {
+            let baseline =
+                Setting { authentication: s.vs_authentication, durability: s.vs_durability, ..plain };
+            (s.backend.as_str(), s.setting, s.vs.as_str(), baseline, s.throughput_ratio)
+        });
+        let expected = [
+            ("ebpf", plain, "udp", plain, 2.0),
+            ("ebpf", variant, "udp", variant, 1.5),
+            ("ebpf", variant, "ebpf", plain, 0.3),
+            ("udp", variant, "udp", plain, 0.4),
+        ];
+        assert_eq!(ratios.collect::<Vec<_>>(), expected);
+    }
 }
 
 #[test]

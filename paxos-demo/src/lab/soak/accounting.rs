@@ -56,7 +56,6 @@ const RECEIVED: [&str; 5] = ["heard_prepare", "heard_ack", "heard_commit", "hear
 /// One counter's part in an equation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Term {
-    /// The counter.
     pub name: String,
     /// The counter's increase during the run.
     pub count: u64,

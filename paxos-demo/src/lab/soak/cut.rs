@@ -5,7 +5,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use crate::lab::bench::BenchError;
-use crate::lab::bench::run::check_counters;
+use crate::lab::bench::run::{STATUS_TIMEOUT, check_counters};
 use crate::lab::cluster::Cluster;
 use crate::lab::stop::Stop;
 use electrode_replica::node::process::NodeStatus;
@@ -13,7 +13,6 @@ use electrode_replica::node::process::NodeStatus;
 /// How long to retry. An idle leader sends twenty heartbeats per second, a poll takes a few milliseconds, and
 /// a replica on a busy machine may stall.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The counters that a status request and its response increment.
 const STATUS_COUNTERS: [&str; 4] = ["received", "sent", "heard_outside", "sent_outside"];
 
@@ -78,20 +77,17 @@ impl Cut {
 
     /// Polls until two consecutive statuses differ only by the polls themselves, which proves that no packet was in flight.
     pub fn take(cluster: &Cluster, stop: &Stop) -> Result<Self, BenchError> {
-        let system = BenchError::system;
+        let failed = BenchError::system("take a consistent snapshot of the counters");
         let start = Instant::now();
         let mut last_reason = String::new();
         while start.elapsed() <= IDLE_TIMEOUT {
-            match Self::try_take(cluster).map_err(system("take a consistent snapshot of the counters"))? {
+            match Self::try_take(cluster).map_err(&failed)? {
                 Ok(cut) => return Ok(cut),
                 Err(reason) => last_reason = reason,
             }
             stop.pause(Duration::from_millis(7))?;
         }
-        Err(system("take a consistent snapshot of the counters")(io::Error::new(
-            io::ErrorKind::TimedOut,
-            last_reason,
-        )))
+        Err(failed(io::Error::new(io::ErrorKind::TimedOut, last_reason)))
     }
 
     /// Makes one attempt. The inner error is the reason to retry.
@@ -236,7 +232,7 @@ pub(super) mod tests {
     #[test]
     fn idle_means_only_status_traffic() {
         let status = |received: u64, sent: u64, commits: u64, passed: u64, foreign: u64| {
-            let mut status = crate::lab::soak::tests::status();
+            let mut status = crate::lab::fixtures::status(0);
             status.node.hook = "tc".to_owned();
             status.node.endpoint = [("received", received), ("heard_outside", received)]
                 .into_iter()

@@ -13,9 +13,7 @@ pub use crate::compat::renamed::soak_sample::*;
 pub struct Usage {
     /// Resident memory, KiB (`smaps_rollup`, which is exact where `statm` is not).
     pub resident_kib: u64,
-    /// Open descriptors.
     pub descriptors: u64,
-    /// Threads.
     pub threads: u64,
     /// Ids of its BPF maps.
     #[serde(skip)]

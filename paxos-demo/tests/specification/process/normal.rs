@@ -34,11 +34,6 @@ pub fn propose(bounds: &Bounds, state: &mut State, at: Id) {
     }
 }
 
-/// Drains the kernel's log and releases its slots.
-pub fn drain(bounds: &Bounds, state: &mut State, at: Id) {
-    kernel::drain(bounds, state, at);
-}
-
 /// U8: handles a Prepare that the kernel passed up. The process freezes, drains, appends and reopens, so that
 /// the log has one writer at a time.
 pub fn slow_append(bounds: &Bounds, state: &mut State, at: Id, prepare: Prepare) -> bool {

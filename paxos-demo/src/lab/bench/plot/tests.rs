@@ -1,13 +1,9 @@
 //! Tests of chart selection and rendering.
 
 use super::*;
+use crate::lab::fixtures::{host, run};
 use crate::lab::report::Batch;
-use crate::lab::report::tests::run;
 use electrode_replica::node::config::{Batching, Durability, QUORUM_WINDOW_DEFAULT};
-
-fn host() -> Host {
-    Host { kernel: "6.18.44".into(), cpus: 2, hook: "tc".into(), fabric: "bridge".into(), commit: "c".into() }
-}
 
 fn varied(change: impl Fn(&mut Run, usize)) -> Vec<Run> {
     let mut runs = Vec::new();

@@ -1,7 +1,7 @@
 //! Tests of merging `load` reports.
 
 use super::*;
-use crate::lab::report::tests::{host, run};
+use crate::lab::fixtures::{host, run};
 use hdrhistogram::Histogram;
 use proptest::prelude::*;
 
