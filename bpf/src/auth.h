@@ -48,26 +48,26 @@ static __always_inline void elec_sip_word(struct elec_sip *s, __u64 word)
  * Computes the tag of a header and the scratch payload, which must be zero-padded to a whole word. Returns 0 on
  * success. It is a global function so that the verifier checks it once, instead of once per path and call.
  */
-__noinline int elec_make_tag(struct elec_hdr *h, struct elec_seal *seal)
+__noinline int elec_make_tag(struct elec_hdr *h, struct elec_auth *auth)
 {
 	struct elec_scratch *scratch;
-	__u32 zero = 0, words_max = elec_room() / 8, n;
+	__u32 zero = 0, words_max = elec_payload_max() / 8, n;
 	struct elec_sip s;
 	__u64 *word;
 
-	if (!h || !seal)
+	if (!h || !auth)
 		return -1;
-	s.v0 = seal->k0 ^ 0x736f6d6570736575ull;
-	s.v1 = seal->k1 ^ 0x646f72616e646f6dull;
-	s.v2 = seal->k0 ^ 0x6c7967656e657261ull;
-	s.v3 = seal->k1 ^ 0x7465646279746573ull;
+	s.v0 = auth->k0 ^ 0x736f6d6570736575ull;
+	s.v1 = auth->k1 ^ 0x646f72616e646f6dull;
+	s.v2 = auth->k0 ^ 0x6c7967656e657261ull;
+	s.v3 = auth->k1 ^ 0x7465646279746573ull;
 
 	word = (__u64 *)h;
 	for (__u32 i = 0; i < ELEC_TAGGED_BYTES / 8; i++)
 		elec_sip_word(&s, word[i]);
 
 	n = h->payload_bytes;
-	if (n > elec_room())
+	if (n > elec_payload_max())
 		return -1;
 	scratch = bpf_map_lookup_elem(&elec_scratch, &zero);
 	if (!scratch)
@@ -79,11 +79,12 @@ __noinline int elec_make_tag(struct elec_hdr *h, struct elec_seal *seal)
 		elec_sip_word(&s, word[i]);
 	}
 	/* The last word holds the remaining bytes and the total length. */
-	elec_sip_word(&s, (__u64)(ELEC_TAGGED_BYTES + n) << 56 | (n & 7 ? word[elec_between(0, n / 8, ELEC_JUMBO_BYTES_MAX / 8)] : 0));
+	elec_sip_word(&s, (__u64)(ELEC_TAGGED_BYTES + n) << 56 |
+				  (n & 7 ? word[elec_clamp(0, n / 8, ELEC_JUMBO_BYTES_MAX / 8)] : 0));
 	s.v2 ^= 0xff;
 	for (int i = 0; i < 4; i++)
 		elec_sip_round(&s);
-	seal->tag = s.v0 ^ s.v1 ^ s.v2 ^ s.v3;
+	auth->tag = s.v0 ^ s.v1 ^ s.v2 ^ s.v3;
 	return 0;
 }
 
@@ -120,7 +121,7 @@ __noinline int elec_fill_from_scratch(__u32 index, __u32 n)
 
 /*
  * Verifies a member's packet (F4), and keeps the key for the ack. Returns -1 if the packet is authentic and targets
- * this member, else the verdict. The payload must not exceed `elec_room`.
+ * this member, else the verdict. The payload must not exceed `elec_payload_max`.
  */
 static __always_inline int elec_admit_tag(void *ctx, bool xdp, struct elec_frame *f)
 {
@@ -141,20 +142,20 @@ static __always_inline int elec_admit_tag(void *ctx, bool xdp, struct elec_frame
 	/* User space waits for a grace period between invalidating and overwriting a key. */
 	if (!elec_load(&key->valid))
 		return ELEC_DROP_KEY;
-	f->seal.k0 = *(volatile __u64 *)&key->k0;
-	f->seal.k1 = *(volatile __u64 *)&key->k1;
-	f->seal.tag = 0;
+	f->auth.k0 = *(volatile __u64 *)&key->k0;
+	f->auth.k1 = *(volatile __u64 *)&key->k1;
+	f->auth.tag = 0;
 
 	if (n) {
 		scratch = bpf_map_lookup_elem(&elec_scratch, &zero);
-		if (!scratch || n > elec_room())
+		if (!scratch || n > elec_payload_max())
 			return ELEC_DROP_TAG;
-		n = elec_between(1, n, ELEC_JUMBO_BYTES_MAX);
+		n = elec_clamp(1, n, ELEC_JUMBO_BYTES_MAX);
 		*(__u64 *)(scratch->payload + (n & ~7u)) = 0;
 		if (elec_read(ctx, xdp, f->payload_at, scratch->payload, n))
 			return ELEC_DROP_TAG;
 	}
-	if (elec_make_tag(h, &f->seal) || f->seal.tag != h->auth_tag)
+	if (elec_make_tag(h, &f->auth) || f->auth.tag != h->auth_tag)
 		return ELEC_DROP_TAG;
 	return -1;
 }
@@ -162,9 +163,9 @@ static __always_inline int elec_admit_tag(void *ctx, bool xdp, struct elec_frame
 /* Returns the tag for an ack, made with the key of its Prepare. */
 static __always_inline __u64 elec_ack_tag(struct elec_frame *f)
 {
-	if (!elec_params.authenticated || elec_make_tag(&f->l4.hdr, &f->seal))
+	if (!elec_params.authenticated || elec_make_tag(&f->l4.hdr, &f->auth))
 		return 0;
-	return f->seal.tag;
+	return f->auth.tag;
 }
 
 #endif

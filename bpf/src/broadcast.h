@@ -16,9 +16,9 @@
  * This runs on every outgoing packet, so it reads the packet in place. Our socket's packets have their headers in
  * the linear part.
  */
-static __always_inline bool elec_is_carrier(struct __sk_buff *skb)
+static __always_inline bool elec_is_template(struct __sk_buff *skb)
 {
-	const volatile __u32 *to = (const volatile __u32 *)elec_params.carrier_addr;
+	const volatile __u32 *to = (const volatile __u32 *)elec_params.template_addr;
 	__u8 *data = (__u8 *)(long)skb->data, *end = (__u8 *)(long)skb->data_end;
 
 	if (elec_params.ipv6) {
@@ -40,8 +40,8 @@ static __always_inline bool elec_is_carrier(struct __sk_buff *skb)
 }
 
 /* The state of a broadcast in progress. */
-struct elec_carrier {
-	struct elec_member at; /* the packet's current destination */
+struct elec_template {
+	struct elec_member dest; /* the packet's current destination */
 	__u64 view;
 	__u64 last;
 	__u32 targets; /* the peers that still need a copy */
@@ -51,14 +51,14 @@ struct elec_carrier {
 };
 
 /* Records a failed copy in the template's first round, so that user space resends it (L6, L7). */
-static __always_inline void elec_missed(const struct elec_carrier *carrier, __u32 peer, enum elec_verdict why)
+static __always_inline void elec_record_missed(const struct elec_template *tmpl, __u32 peer, enum elec_verdict verdict)
 {
-	__u32 index = carrier->last & (elec_params.window - 1);
+	__u32 index = tmpl->last & (elec_params.window - 1);
 	struct elec_round *round = bpf_map_lookup_elem(&elec_rounds, &index);
 
-	elec_count_many(why, carrier->datagrams);
-	if (carrier->kind == ELEC_KIND_PREPARE && round && round->op == carrier->last &&
-	    round->view == carrier->view)
+	elec_count_many(verdict, tmpl->datagrams);
+	if (tmpl->kind == ELEC_KIND_PREPARE && round && round->op == tmpl->last &&
+	    round->view == tmpl->view)
 		__sync_fetch_and_or(&round->missed, 1u << (peer & 31));
 }
 
@@ -67,18 +67,18 @@ static __always_inline long elec_readdress(struct __sk_buff *skb, const struct e
 					   const struct elec_member *to, __u64 hop)
 {
 	const __u32 l4 = elec_l4_off(), check = l4 + offsetof(struct udphdr, check);
-	__u32 *was = (__u32 *)from->addr, *now = (__u32 *)to->addr;
+	__u32 *old = (__u32 *)from->addr, *new = (__u32 *)to->addr;
 	struct udphdr *udp;
 	__u8 *data, *end;
 	__u64 addresses;
 
 	/* Also makes the headers private to this copy: a clone still shares them. */
 	if (elec_params.ipv6) {
-		__u32 diff = bpf_csum_diff((__be32 *)was, 16, (__be32 *)now, 16, 0);
+		__u32 diff = bpf_csum_diff((__be32 *)old, 16, (__be32 *)new, 16, 0);
 
 		if (bpf_l4_csum_replace(skb, check, 0, diff, BPF_F_PSEUDO_HDR | BPF_F_MARK_MANGLED_0))
 			return -1;
-	} else if (bpf_l4_csum_replace(skb, check, was[3], now[3],
+	} else if (bpf_l4_csum_replace(skb, check, old[3], new[3],
 				       BPF_F_PSEUDO_HDR | BPF_F_MARK_MANGLED_0 | 4)) {
 		return -1;
 	}
@@ -103,12 +103,12 @@ static __always_inline long elec_readdress(struct __sk_buff *skb, const struct e
 			    elec_sum_address(to->addr);
 	} else {
 		struct iphdr *ip = (struct iphdr *)(data + ETH_HLEN);
-		__u64 sum = (__u16)~ip->check + (__u64)(__u32)~was[3] + now[3];
+		__u64 sum = (__u16)~ip->check + (__u64)(__u32)~old[3] + new[3];
 
 		ip->check = ~elec_fold(sum);
-		ip->daddr = now[3];
+		ip->daddr = new[3];
 		udp = (struct udphdr *)(data + ELEC_V4_L4);
-		addresses = (__u64)ip->saddr + now[3];
+		addresses = (__u64)ip->saddr + new[3];
 	}
 	udp->dest = to->port_be;
 	/*
@@ -126,73 +126,73 @@ static __always_inline long elec_readdress(struct __sk_buff *skb, const struct e
  * It is a global function so that the verifier checks it once. Inlined, its paths multiply with every member:
  * 9 members took 670,000 instructions, and 12 were rejected.
  */
-__noinline int elec_copy(struct __sk_buff *skb, struct elec_carrier *carrier, __u32 peer)
+__noinline int elec_copy(struct __sk_buff *skb, struct elec_template *tmpl, __u32 peer)
 {
 	struct elec_control *c = elec_control_get();
 	const struct elec_config *cfg = elec_config_get();
 	__u32 bit;
 	__u64 hop;
 
-	if (!carrier || !c || !cfg || peer >= ELEC_MEMBERS_MAX)
+	if (!tmpl || !c || !cfg || peer >= ELEC_MEMBERS_MAX)
 		return 0;
 	bit = 1u << peer;
-	if (!(carrier->targets & bit))
+	if (!(tmpl->targets & bit))
 		return 0;
-	carrier->targets &= ~bit;
+	tmpl->targets &= ~bit;
 	hop = *(volatile __u64 *)&c->next_hop[peer];
 	if (!(hop & ELEC_MAC_VALID)) {
-		elec_missed(carrier, peer, ELEC_CLONE_UNRESOLVED);
+		elec_record_missed(tmpl, peer, ELEC_CLONE_UNRESOLVED);
 		return 0;
 	}
 	/* Without private headers this copy and all after it are missed. */
-	if (carrier->broken || elec_readdress(skb, &carrier->at, &cfg->members[peer], hop)) {
-		carrier->broken = 1;
-		elec_missed(carrier, peer, ELEC_CLONE_FAILED);
+	if (tmpl->broken || elec_readdress(skb, &tmpl->dest, &cfg->members[peer], hop)) {
+		tmpl->broken = 1;
+		elec_record_missed(tmpl, peer, ELEC_CLONE_FAILED);
 		return 0;
 	}
-	carrier->at = cfg->members[peer];
-	if (!carrier->targets) {
-		elec_count_many(ELEC_CLONE_SENT, carrier->datagrams);
+	tmpl->dest = cfg->members[peer];
+	if (!tmpl->targets) {
+		elec_count_many(ELEC_CLONE_SENT, tmpl->datagrams);
 		return 1;
 	}
 	if (bpf_clone_redirect(skb, skb->ifindex, 0))
-		elec_missed(carrier, peer, ELEC_CLONE_FAILED);
+		elec_record_missed(tmpl, peer, ELEC_CLONE_FAILED);
 	else
-		elec_count_many(ELEC_CLONE_SENT, carrier->datagrams);
+		elec_count_many(ELEC_CLONE_SENT, tmpl->datagrams);
 	return 0;
 }
 
 static __always_inline int elec_broadcast(struct __sk_buff *skb)
 {
-	struct elec_carrier carrier = {};
+	struct elec_template tmpl = {};
 	struct elec_l4 l4;
 	struct elec_control *control = elec_control_get();
 	__u32 n = elec_params.members;
 
-	if (!elec_is_carrier(skb))
+	if (!elec_is_template(skb))
 		return TC_ACT_UNSPEC;
-	carrier.datagrams = skb->gso_segs ?: 1;
-	elec_count_many(ELEC_CARRIER, carrier.datagrams);
+	tmpl.datagrams = skb->gso_segs ?: 1;
+	elec_count_many(ELEC_CARRIER, tmpl.datagrams);
 	/* Atomic, because the TX thread also sends templates. */
 	if (control)
-		__sync_fetch_and_add(&control->carriers, carrier.datagrams);
+		__sync_fetch_and_add(&control->templates, tmpl.datagrams);
 	if (bpf_skb_load_bytes(skb, elec_l4_off(), &l4, sizeof(l4)) || l4.hdr.magic != ELEC_MAGIC) {
 		elec_count(ELEC_CARRIER_MALFORMED);
 		return TC_ACT_SHOT;
 	}
-	carrier.targets = l4.hdr.targets & ~(1u << (elec_params.self & 31));
+	tmpl.targets = l4.hdr.targets & ~(1u << (elec_params.self & 31));
 	if (n < 32)
-		carrier.targets &= (1u << n) - 1;
-	carrier.kind = l4.hdr.kind;
-	carrier.view = l4.hdr.view;
-	carrier.last = l4.hdr.last;
-	carrier.at.port_be = l4.udp.dest;
+		tmpl.targets &= (1u << n) - 1;
+	tmpl.kind = l4.hdr.kind;
+	tmpl.view = l4.hdr.view;
+	tmpl.last = l4.hdr.last;
+	tmpl.dest.port_be = l4.udp.dest;
 	/* Word by word: without `volatile` the compiler would take the constants for zero. */
 	for (int i = 0; i < 4; i++)
-		((__u32 *)carrier.at.addr)[i] = ((const volatile __u32 *)elec_params.carrier_addr)[i];
+		((__u32 *)tmpl.dest.addr)[i] = ((const volatile __u32 *)elec_params.template_addr)[i];
 
 	for (__u32 peer = 0; peer < ELEC_MEMBERS_MAX && peer < n; peer++)
-		if (elec_copy(skb, &carrier, peer))
+		if (elec_copy(skb, &tmpl, peer))
 			return TC_ACT_UNSPEC;
 	/* The packet did not become the last copy. A template must never be sent as multicast (L7). */
 	return TC_ACT_SHOT;

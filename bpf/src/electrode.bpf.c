@@ -27,9 +27,9 @@ SEC("tcx/ingress")
 int elec_rx_tc(struct __sk_buff *skb)
 {
 	switch (elec_ingress_tc(skb)) {
-	case ELEC_GO_DROP:
+	case ELEC_ACTION_DROP:
 		return TC_ACT_SHOT;
-	case ELEC_GO_REPLY:
+	case ELEC_ACTION_REPLY:
 		return bpf_redirect(skb->ifindex, 0);
 	default:
 		/* TCX_NEXT, so that other programs still run. */
@@ -42,9 +42,9 @@ SEC("xdp.frags")
 int elec_rx_xdp(struct xdp_md *xdp)
 {
 	switch (elec_ingress_xdp(xdp)) {
-	case ELEC_GO_DROP:
+	case ELEC_ACTION_DROP:
 		return XDP_DROP;
-	case ELEC_GO_REPLY:
+	case ELEC_ACTION_REPLY:
 		return XDP_TX;
 	default:
 		return XDP_PASS;

@@ -13,29 +13,29 @@
  * Records the heartbeat (U9) and commit number (F10) of a valid packet from the leader. Only a new highest op or
  * sequence number counts as a heartbeat. Otherwise, replayed packets could keep a dead leader's view alive.
  */
-static __always_inline void elec_note_leader(struct elec_control *c, __u64 gate, struct elec_hdr *h)
+static __always_inline void elec_record_leader(struct elec_control *c, __u64 gate, struct elec_hdr *h)
 {
 	__u64 epoch = elec_epoch_of(gate), commit = h->commit;
-	bool counts = h->kind == ELEC_KIND_COMMIT;
+	bool is_commit = h->kind == ELEC_KIND_COMMIT;
 
-	if (elec_raise(counts ? &c->heard_count : &c->heard_op, epoch, counts ? h->round_tag : h->last) == 1)
+	if (elec_raise(is_commit ? &c->leader_seq : &c->leader_op, epoch, is_commit ? h->round_tag : h->last) == 1)
 		c->last_leader_ns = elec_now(c);
 	/* If the gate has reopened, this epoch's commit number must not overwrite the reset word. */
 	if (elec_epoch_of(elec_load(&c->gate)) != epoch)
 		return;
-	if (elec_raise(&c->commit, epoch, commit) == 1 && elec_take_bell(&c->ring_at_commit, commit))
+	if (elec_raise(&c->commit, epoch, commit) == 1 && elec_claim_doorbell(&c->ring_at_commit, commit))
 		elec_ring(commit);
 }
 
 /* F12: only the last datagram of a GSO batch can be acknowledged, because the ack replaces the packet. */
 static __always_inline int elec_ack(void *ctx, bool xdp, struct elec_frame *f, int verdict)
 {
-	if (f->behind)
+	if (f->remaining)
 		return ELEC_DROP_LOGGED;
 	return elec_reply(ctx, xdp, f) ? ELEC_DROP_ACK_FAILED : verdict;
 }
 
-static __always_inline int elec_repeat(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c,
+static __always_inline int elec_duplicate(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c,
 				       __u64 gate)
 {
 	if (elec_params.log_only) {
@@ -43,7 +43,7 @@ static __always_inline int elec_repeat(void *ctx, bool xdp, struct elec_frame *f
 
 		if (elec_epoch_of(durable) != elec_epoch_of(gate) || f->l4.hdr.last > elec_op_of(durable)) {
 			/* F8: the leader is waiting for user space's ack, so ignore the doorbell's threshold. */
-			if (elec_take_bell(&c->ring_at_op, ~0ull))
+			if (elec_claim_doorbell(&c->ring_at_op, ~0ull))
 				elec_ring(f->l4.hdr.last);
 			return ELEC_DROP_NOT_DURABLE;
 		}
@@ -58,29 +58,29 @@ static __always_inline int elec_repeat(void *ctx, bool xdp, struct elec_frame *f
 /* Releases the log without publishing. User space may have changed the other bits. */
 static __always_inline void elec_clear_busy(struct elec_control *c)
 {
-	__u64 was = __sync_fetch_and_and(&c->gate, ~ELEC_BUSY);
+	__u64 old = __sync_fetch_and_and(&c->gate, ~ELEC_BUSY);
 
 	/* With the result unused the compiler would take the form without a barrier. */
-	asm volatile("" : : "r"(was));
+	asm volatile("" : : "r"(old));
 }
 
 /* Copies the payload to its slot. With keys, it copies exactly the authenticated bytes (F4). */
 static __always_inline long elec_fill(void *ctx, bool xdp, __u32 at, struct elec_slot *slot, __u32 index, __u32 n)
 {
-	__u64 bytes = n, most = elec_params.slot_payload_bytes;
+	__u64 bytes = n, max = elec_params.slot_payload_bytes;
 
 	if (elec_params.authenticated)
 		return elec_fill_from_scratch(index, n);
 	/* The caller has checked the length, but the verifier of Linux 6.1 has lost that bound. */
-	asm volatile("if %0 <= %1 goto +1\n\t%0 = %1" : "+r"(bytes) : "r"(most));
-	return elec_read(ctx, xdp, at, slot->payload, elec_between(1, bytes, ELEC_JUMBO_BYTES_MAX));
+	asm volatile("if %0 <= %1 goto +1\n\t%0 = %1" : "+r"(bytes) : "r"(max));
+	return elec_read(ctx, xdp, at, slot->payload, elec_clamp(1, bytes, ELEC_JUMBO_BYTES_MAX));
 }
 
 static __always_inline int elec_prepare(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c,
 					__u64 gate)
 {
 	struct elec_hdr *h = &f->l4.hdr;
-	__u64 epoch = elec_epoch_of(gate), tail, was;
+	__u64 epoch = elec_epoch_of(gate), tail, old;
 	__u32 index, n = h->payload_bytes;
 	struct elec_slot *slot;
 
@@ -94,7 +94,7 @@ static __always_inline int elec_prepare(void *ctx, bool xdp, struct elec_frame *
 	}
 	tail = elec_op_of(gate);
 	if (h->last <= tail)
-		return elec_repeat(ctx, xdp, f, c, gate);
+		return elec_duplicate(ctx, xdp, f, c, gate);
 	if (h->first > tail + 1)
 		return ELEC_PASS_GAP;
 	if (h->first <= tail)
@@ -108,7 +108,7 @@ static __always_inline int elec_prepare(void *ctx, bool xdp, struct elec_frame *
 	/* F6: slots of older epochs have been drained. Those of this epoch must be released first. */
 	if (slot->epoch == epoch && slot->last > elec_load(&c->released))
 		return ELEC_PASS_LOG_FULL;
-	if (gate & ELEC_BUSY || elec_swap(&c->gate, gate, gate | ELEC_BUSY) != gate)
+	if (gate & ELEC_BUSY || elec_cas(&c->gate, gate, gate | ELEC_BUSY) != gate)
 		return ELEC_PASS_BUSY;
 
 	/* F7: fill the slot before advancing the tail, so that every acknowledged op can be drained (A1). */
@@ -124,13 +124,13 @@ static __always_inline int elec_prepare(void *ctx, bool xdp, struct elec_frame *
 	slot->leader_epoch = h->leader_epoch;
 	slot->epoch = epoch;
 
-	was = gate | ELEC_BUSY;
+	old = gate | ELEC_BUSY;
 	gate = (gate & ~ELEC_OP_MASK) | h->last;
-	if (elec_swap(&c->gate, was, gate) != was) {
+	if (elec_cas(&c->gate, old, gate) != old) {
 		elec_clear_busy(c);
 		return ELEC_PASS_RACED;
 	}
-	if (elec_take_bell(&c->ring_at_op, h->last))
+	if (elec_claim_doorbell(&c->ring_at_op, h->last))
 		elec_ring(h->last);
 	if (elec_params.log_only || h->flags & ELEC_FLAG_ACK_LATER)
 		return ELEC_DROP_LOGGED;

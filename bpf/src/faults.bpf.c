@@ -73,17 +73,17 @@ struct {
 /* The ifindex to which delayed frames are redirected; zero disables delays. */
 const volatile __u32 fault_hold;
 
-static __always_inline void count(__u32 what)
+static __always_inline void count(__u32 counter)
 {
-	__u64 *n = bpf_map_lookup_elem(&fault_counts, &what);
+	__u64 *n = bpf_map_lookup_elem(&fault_counts, &counter);
 
 	if (n)
 		*n += 1;
 }
 
-static __always_inline bool chance(__u32 of)
+static __always_inline bool chance(__u32 probability)
 {
-	return of && (of == ~0U || bpf_get_prandom_u32() < of);
+	return probability && (probability == ~0U || bpf_get_prandom_u32() < probability);
 }
 
 /* Returns the index of the host with this MAC address (see fabric/build.rs). */
@@ -104,7 +104,7 @@ int elec_fault(struct __sk_buff *skb)
 	struct ethhdr *eth = data;
 	struct fault_link *link;
 	__u32 *to;
-	bool to_one, holdable;
+	bool is_unicast, holdable;
 
 	if (skb->mark == FAULT_MARK) {
 		skb->mark = 0;
@@ -116,9 +116,9 @@ int elec_fault(struct __sk_buff *skb)
 	from = host_of(eth->h_source);
 	if (from >= FAULT_HOSTS || *to >= FAULT_HOSTS)
 		return TC_ACT_UNSPEC;
-	to_one = !(eth->h_dest[0] & 1);
+	is_unicast = !(eth->h_dest[0] & 1);
 	/* The bridge floods frames for hosts that it has not learned yet. */
-	if (to_one && host_of(eth->h_dest) != *to)
+	if (is_unicast && host_of(eth->h_dest) != *to)
 		return TC_ACT_UNSPEC;
 	key = from * FAULT_HOSTS + *to;
 	link = bpf_map_lookup_elem(&fault_links, &key);
@@ -133,7 +133,7 @@ int elec_fault(struct __sk_buff *skb)
 		return TC_ACT_SHOT;
 	}
 	/* Released frames are routed by their destination, so multicast frames cannot be delayed. */
-	holdable = fault_hold && to_one;
+	holdable = fault_hold && is_unicast;
 	if (chance(link->duplication)) {
 		bool late = holdable && chance(link->delay);
 

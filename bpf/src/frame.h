@@ -30,20 +30,20 @@ struct elec_l4 {
 } __attribute__((packed, aligned(8)));
 
 /* A key and the tag made with it (auth.h). */
-struct elec_seal {
+struct elec_auth {
 	__u64 k0, k1, tag;
 };
 
 struct elec_frame {
 	__u32 bytes; /* of the whole frame */
 	__u32 payload_at; /* offset in the frame */
-	__u16 carried; /* the payload and its padding */
-	__u8 others; /* other datagrams in the GSO batch (F12) */
-	__u8 behind; /* datagrams after this one */
+	__u16 body_bytes; /* the payload and its padding */
+	__u8 other_segments; /* other datagrams in the GSO batch (F12) */
+	__u8 remaining; /* datagrams after this one */
 	bool partial; /* the UDP checksum covers only the pseudo-header, as from a virtual device */
 	struct elec_l3 l3;
 	struct elec_l4 l4;
-	struct elec_seal seal; /* of the incoming packet, then of the ack */
+	struct elec_auth auth; /* of the incoming packet, then of the ack */
 };
 
 static __always_inline long elec_read(void *ctx, bool xdp, __u32 off, void *to, __u32 bytes)
@@ -116,8 +116,8 @@ static __always_inline int elec_check_header(struct elec_frame *f)
 	struct elec_hdr *h = &f->l4.hdr;
 
 	if (h->magic != ELEC_MAGIC || h->version != ELEC_VERSION ||
-	    h->flags & ~(ELEC_FLAG_KEY_1 | (h->kind == ELEC_KIND_PREPARE ? ELEC_FLAG_ACK_LATER | ELEC_FLAG_FILLED : 0)) ||
-	    (h->flags & ELEC_FLAG_FILLED ? h->payload_bytes > f->carried : h->payload_bytes != f->carried) ||
+	    h->flags & ~(ELEC_FLAG_KEY_1 | (h->kind == ELEC_KIND_PREPARE ? ELEC_FLAG_ACK_LATER | ELEC_FLAG_PADDED : 0)) ||
+	    (h->flags & ELEC_FLAG_PADDED ? h->payload_bytes > f->body_bytes : h->payload_bytes != f->body_bytes) ||
 	    h->kind < ELEC_KIND_PREPARE || h->kind > ELEC_KIND_TAIL)
 		return ELEC_PASS_MALFORMED;
 	if (h->kind == ELEC_KIND_PREPARE &&
@@ -143,7 +143,7 @@ static __always_inline int elec_parse(void *ctx, bool xdp, __u32 bytes, __u32 nt
 	int verdict;
 
 	f->bytes = bytes;
-	f->others = f->behind = 0;
+	f->other_segments = f->remaining = 0;
 	if (elec_read(ctx, xdp, 0, &f->l3.eth, l4))
 		return ELEC_PASS_FOREIGN;
 
@@ -176,27 +176,27 @@ static __always_inline int elec_parse(void *ctx, bool xdp, __u32 bytes, __u32 nt
 	length = udp_bytes - sizeof(struct udphdr);
 	if (!xdp) {
 		/* A gso_size of 0 becomes 65536 without a branch, which would double the verifier's work. */
-		__u32 each = (__u16)(((struct __sk_buff *)ctx)->gso_size - 1) + 1;
-		__u32 others = (length - 1) / each;
+		__u32 segment_bytes = (__u16)(((struct __sk_buff *)ctx)->gso_size - 1) + 1;
+		__u32 other_segments = (length - 1) / segment_bytes;
 
-		if (others >= ELEC_TRAIN_MAX || nth > others)
+		if (other_segments >= ELEC_GSO_SEGMENTS_MAX || nth > other_segments)
 			return ELEC_PASS_FRAMING;
-		f->others = others;
-		f->behind = others - nth;
-		at += nth * each;
-		length -= nth * each;
-		length = length < each ? length : each;
+		f->other_segments = other_segments;
+		f->remaining = other_segments - nth;
+		at += nth * segment_bytes;
+		length -= nth * segment_bytes;
+		length = length < segment_bytes ? length : segment_bytes;
 	}
 	f->payload_at = at + ELEC_HDR_BYTES;
-	f->carried = length - ELEC_HDR_BYTES;
+	f->body_bytes = length - ELEC_HDR_BYTES;
 	if (length < ELEC_HDR_BYTES || elec_read(ctx, xdp, at, &f->l4.hdr, ELEC_HDR_BYTES))
 		verdict = ELEC_PASS_MALFORMED;
 	else
 		verdict = elec_check_header(f);
 	/* F12: a batch may hold only Prepares, and only its last one may need an ack. */
-	if (f->behind && !(f->l4.hdr.flags & ELEC_FLAG_ACK_LATER))
+	if (f->remaining && !(f->l4.hdr.flags & ELEC_FLAG_ACK_LATER))
 		return ELEC_PASS_FRAMING;
-	return (verdict >= 0 || f->l4.hdr.kind != ELEC_KIND_PREPARE) && f->others ? ELEC_PASS_FRAMING : verdict;
+	return (verdict >= 0 || f->l4.hdr.kind != ELEC_KIND_PREPARE) && f->other_segments ? ELEC_PASS_FRAMING : verdict;
 }
 
 /* Sum of `n` > 0 bytes of the scratch payload, which must be zero-padded to a multiple of four. */
@@ -205,12 +205,12 @@ static __always_inline __u64 elec_sum_scratch(struct elec_scratch *s, __u32 n)
 	__u32 padded = (n + 3) & ~3u;
 	__u64 sum = 0;
 
-	for (int i = 0; i < ELEC_SUM_PARTS; i++) {
+	for (int i = 0; i < ELEC_SUM_CHUNKS; i++) {
 		__u32 off = i * ELEC_SUM_BYTES;
 
-		if (padded <= off || elec_room() <= off)
+		if (padded <= off || elec_payload_max() <= off)
 			break;
-		sum += elec_sum(s->payload + off, elec_between(0, padded - off, ELEC_SUM_BYTES));
+		sum += elec_sum(s->payload + off, elec_clamp(0, padded - off, ELEC_SUM_BYTES));
 	}
 	return sum;
 }
@@ -222,7 +222,7 @@ static __always_inline __u64 elec_sum_scratch(struct elec_scratch *s, __u32 n)
 static __always_inline int elec_admit_checksum(void *ctx, bool xdp, struct elec_frame *f)
 {
 	__u64 pseudo = elec_sum_pseudo(f) + f->l4.udp.len, sum;
-	__u32 n = f->carried, zero = 0;
+	__u32 n = f->body_bytes, zero = 0;
 	struct elec_scratch *s;
 
 	f->partial = f->l4.udp.check == elec_fold(pseudo);
@@ -232,15 +232,15 @@ static __always_inline int elec_admit_checksum(void *ctx, bool xdp, struct elec_
 	if (!xdp && bpf_csum_level(ctx, BPF_CSUM_LEVEL_QUERY) >= 0)
 		return -1;
 	/* The datagrams of a batch have no individual checksums. */
-	if (f->others)
+	if (f->other_segments)
 		return ELEC_PASS_FRAMING;
 
 	sum = pseudo + elec_sum(&f->l4, sizeof(f->l4));
 	if (n) {
 		s = bpf_map_lookup_elem(&elec_scratch, &zero);
-		if (!s || n > elec_room())
+		if (!s || n > elec_payload_max())
 			return ELEC_DROP_CHECKSUM;
-		n = elec_between(1, n, ELEC_JUMBO_BYTES_MAX);
+		n = elec_clamp(1, n, ELEC_JUMBO_BYTES_MAX);
 		*(__u32 *)(s->payload + (n & ~3u)) = 0;
 		if (elec_read(ctx, xdp, f->payload_at, s->payload, n))
 			return ELEC_DROP_CHECKSUM;

@@ -3,12 +3,12 @@
 #ifndef ELEC_INGRESS_H
 #define ELEC_INGRESS_H
 
-#include "answer.h"
+#include "read_cache.h"
 #include "fast_ack.h"
 #include "quorum.h"
-#include "tail.h"
+#include "quorum_read.h"
 
-enum elec_go { ELEC_GO_PASS, ELEC_GO_DROP, ELEC_GO_REPLY, ELEC_GO_ON };
+enum elec_action { ELEC_ACTION_PASS, ELEC_ACTION_DROP, ELEC_ACTION_REPLY, ELEC_ACTION_CONTINUE };
 
 static __always_inline bool elec_from_member(struct elec_frame *f, const struct elec_member *m)
 {
@@ -26,34 +26,34 @@ static __always_inline bool elec_from_member(struct elec_frame *f, const struct 
  * Handles an application message or a Tail. With keys, one that claims to be from a member is authenticated here if
  * it fits the scratch buffer. User space validates every passed packet again.
  */
-static __always_inline int elec_judge_message(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c)
+static __always_inline int elec_handle_message(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c)
 {
 	struct elec_hdr *h = &f->l4.hdr;
-	int refused;
+	int verdict;
 
 	if (!elec_params.authenticated || h->sender >= elec_params.members ||
-	    h->payload_bytes > elec_room())
-		return elec_answer(ctx, xdp, f, c);
+	    h->payload_bytes > elec_payload_max())
+		return elec_read_cache(ctx, xdp, f, c);
 	if (h->sender == elec_params.self)
 		return ELEC_DROP_SOURCE;
-	refused = elec_admit_tag(ctx, xdp, f);
-	return refused >= 0 ? refused : ELEC_PASS_MESSAGE;
+	verdict = elec_admit_tag(ctx, xdp, f);
+	return verdict >= 0 ? verdict : ELEC_PASS_MESSAGE;
 }
 
-static __always_inline int elec_judge(void *ctx, bool xdp, struct elec_frame *f)
+static __always_inline int elec_handle(void *ctx, bool xdp, struct elec_frame *f)
 {
 	struct elec_hdr *h = &f->l4.hdr;
 	struct elec_control *c = elec_control_get();
 	const struct elec_config *cfg = elec_config_get();
-	bool vote = h->kind == ELEC_KIND_PREPARE_OK, asks = h->kind == ELEC_KIND_ASK_TAIL;
+	bool vote = h->kind == ELEC_KIND_PREPARE_OK, is_ask_tail = h->kind == ELEC_KIND_ASK_TAIL;
 	__u32 from = h->sender;
 	__u64 gate;
-	int refused;
+	int verdict;
 
 	if (!c || !elec_is_own_mac(f, c))
 		return ELEC_PASS_HARDWARE_ADDRESS;
 	if (h->kind == ELEC_KIND_MESSAGE || h->kind == ELEC_KIND_TAIL)
-		return elec_judge_message(ctx, xdp, f, c);
+		return elec_handle_message(ctx, xdp, f, c);
 	if (vote ? !elec_params.offload_quorum : !elec_params.offload_fast_ack)
 		return ELEC_PASS_OFFLOAD_OFF;
 	if (!cfg)
@@ -70,43 +70,43 @@ static __always_inline int elec_judge(void *ctx, bool xdp, struct elec_frame *f)
 	if (h->view > cfg->view)
 		return ELEC_PASS_VIEW_NEW;
 	if (from >= elec_params.members || from >= ELEC_MEMBERS_MAX ||
-	    (asks ? from == elec_params.self : !vote && from != cfg->leader) ||
-	    !elec_from_member(f, &cfg->members[elec_between(0, from, ELEC_MEMBERS_MAX - 1)]))
+	    (is_ask_tail ? from == elec_params.self : !vote && from != cfg->leader) ||
+	    !elec_from_member(f, &cfg->members[elec_clamp(0, from, ELEC_MEMBERS_MAX - 1)]))
 		return ELEC_DROP_SOURCE;
 	/* A leader that restarted without its state must not get acks for its previous incarnation's ops. */
-	if (!h->incarnation || h->incarnation != c->incarnation[elec_between(0, from, ELEC_MEMBERS_MAX - 1)])
+	if (!h->incarnation || h->incarnation != c->incarnation[elec_clamp(0, from, ELEC_MEMBERS_MAX - 1)])
 		return vote ? ELEC_DROP_VOTE_STRANGER : ELEC_DROP_SOURCE;
 	if (vote && from == elec_params.self)
 		return ELEC_DROP_VOTE_STRANGER;
 	/* Too long for any slot and for the checksum loop. The stack verifies it, and user space logs it. */
-	if (h->payload_bytes > elec_room() || f->carried > elec_room())
+	if (h->payload_bytes > elec_payload_max() || f->body_bytes > elec_payload_max())
 		return ELEC_PASS_TOO_LARGE;
-	refused = elec_admit_checksum(ctx, xdp, f);
-	if (refused >= 0)
-		return refused;
+	verdict = elec_admit_checksum(ctx, xdp, f);
+	if (verdict >= 0)
+		return verdict;
 	/* No state has changed and nothing has been sent before this check. */
-	refused = elec_admit_tag(ctx, xdp, f);
-	if (refused >= 0)
-		return refused;
+	verdict = elec_admit_tag(ctx, xdp, f);
+	if (verdict >= 0)
+		return verdict;
 
 	if (vote)
 		return elec_vote(f, c, gate);
-	if (asks)
-		return elec_tell_tail(ctx, xdp, f, c, gate);
-	elec_note_leader(c, gate, h);
+	if (is_ask_tail)
+		return elec_reply_tail(ctx, xdp, f, c, gate);
+	elec_record_leader(c, gate, h);
 	if (h->kind == ELEC_KIND_COMMIT)
 		return ELEC_DROP_COMMIT;
 	return elec_prepare(ctx, xdp, f, c, gate);
 }
 
-static __always_inline enum elec_go elec_go_of(int verdict)
+static __always_inline enum elec_action elec_action_of(int verdict)
 {
 	switch (verdict) {
 	case ELEC_TX_ACK:
 	case ELEC_TX_ACK_REPEATED:
 	case ELEC_TX_ANSWER:
 	case ELEC_TX_TAIL:
-		return ELEC_GO_REPLY;
+		return ELEC_ACTION_REPLY;
 	case ELEC_DROP_CHECKSUM:
 	case ELEC_DROP_VIEW_OLD:
 	case ELEC_DROP_SOURCE:
@@ -123,64 +123,64 @@ static __always_inline enum elec_go elec_go_of(int verdict)
 	case ELEC_DROP_VOTE_STRANGER:
 	case ELEC_DROP_QUORUM_QUIET:
 	case ELEC_DROP_ANSWER_FAILED:
-		return ELEC_GO_DROP;
+		return ELEC_ACTION_DROP;
 	default:
-		return ELEC_GO_PASS;
+		return ELEC_ACTION_PASS;
 	}
 }
 
 /* A result packs a datagram's verdict with the number of datagrams after it, in the high bits. */
-#define ELEC_BEHIND_SHIFT 8
+#define ELEC_REMAINING_SHIFT 8
 
-static __always_inline int elec_take(void *ctx, bool xdp, __u32 bytes, __u32 nth)
+static __always_inline int elec_process(void *ctx, bool xdp, __u32 bytes, __u32 nth)
 {
 	struct elec_frame f;
 	int verdict = elec_parse(ctx, xdp, bytes, nth, &f);
 
 	if (verdict < 0)
-		verdict = elec_judge(ctx, xdp, &f);
-	return verdict | f.behind << ELEC_BEHIND_SHIFT;
+		verdict = elec_handle(ctx, xdp, &f);
+	return verdict | f.remaining << ELEC_REMAINING_SHIFT;
 }
 
 /* XDP runs before GRO, and does not know the segment size of a GSO batch. */
-static __always_inline enum elec_go elec_ingress_xdp(struct xdp_md *xdp)
+static __always_inline enum elec_action elec_ingress_xdp(struct xdp_md *xdp)
 {
-	int verdict = elec_take(xdp, true, bpf_xdp_get_buff_len(xdp), 0);
+	int verdict = elec_process(xdp, true, bpf_xdp_get_buff_len(xdp), 0);
 
 	elec_count(verdict);
-	return elec_go_of(verdict);
+	return elec_action_of(verdict);
 }
 
 /* A global function, so that the verifier checks it once for all datagrams of a batch. */
-__noinline int elec_take_tc(struct __sk_buff *skb, __u32 nth)
+__noinline int elec_process_tc(struct __sk_buff *skb, __u32 nth)
 {
-	return skb->vlan_present ? ELEC_PASS_FOREIGN : elec_take(skb, false, skb->len, nth);
+	return skb->vlan_present ? ELEC_PASS_FOREIGN : elec_process(skb, false, skb->len, nth);
 }
 
 /* Counts a datagram's result, and returns the action for the frame. Global for the same reason. */
-__noinline int elec_count_taken(__u32 taken, __u32 nth)
+__noinline int elec_count_result(__u32 result, __u32 nth)
 {
-	__u32 behind = taken >> ELEC_BEHIND_SHIFT;
-	int verdict = elec_between(0, taken & ((1 << ELEC_BEHIND_SHIFT) - 1), ELEC_VERDICTS - 1);
-	enum elec_go go = elec_go_of(verdict);
+	__u32 remaining = result >> ELEC_REMAINING_SHIFT;
+	int verdict = elec_clamp(0, result & ((1 << ELEC_REMAINING_SHIFT) - 1), ELEC_VERDICTS - 1);
+	enum elec_action action = elec_action_of(verdict);
 
-	elec_count_many(verdict, go == ELEC_GO_PASS ? 1 + behind : 1);
-	if (go != ELEC_GO_PASS)
-		return behind ? ELEC_GO_ON : go;
+	elec_count_many(verdict, action == ELEC_ACTION_PASS ? 1 + remaining : 1);
+	if (action != ELEC_ACTION_PASS)
+		return remaining ? ELEC_ACTION_CONTINUE : action;
 	/* The datagrams that were already processed are passed on too. */
 	if (nth)
 		elec_count_many(ELEC_PASS_FRAMING, nth);
-	return go;
+	return action;
 }
 
 /* F12: processes the Prepares of a GSO batch in order. If one must be passed on, the whole batch is. */
-static __always_inline enum elec_go elec_ingress_tc(struct __sk_buff *skb)
+static __always_inline enum elec_action elec_ingress_tc(struct __sk_buff *skb)
 {
-	enum elec_go go = ELEC_GO_ON;
+	enum elec_action action = ELEC_ACTION_CONTINUE;
 
-	for (__u32 nth = 0; nth < ELEC_TRAIN_MAX && go == ELEC_GO_ON; nth++)
-		go = elec_count_taken(elec_take_tc(skb, nth), nth);
-	return go;
+	for (__u32 nth = 0; nth < ELEC_GSO_SEGMENTS_MAX && action == ELEC_ACTION_CONTINUE; nth++)
+		action = elec_count_result(elec_process_tc(skb, nth), nth);
+	return action;
 }
 
 #endif

@@ -36,7 +36,7 @@ struct {
 		__u16 leader_epoch, pad0;
 		__u64 pad1[2];
 	} slot;
-	struct elec_answer answer;
+	struct elec_cache_entry cache_entry;
 	enum elec_verdict verdict;
 	enum elec_kind kind;
 	enum elec_state state;
@@ -99,8 +99,8 @@ struct {
 	__uint(map_flags, BPF_F_MMAPABLE);
 	__uint(max_entries, 1);
 	__type(key, __u32);
-	__type(value, struct elec_answer);
-} elec_answers SEC(".maps");
+	__type(value, struct elec_cache_entry);
+} elec_cache SEC(".maps");
 
 /* The read cache's allowlist of clients that have reached user space: {hash of address and port:40, time:24}. */
 struct {
@@ -109,7 +109,7 @@ struct {
 	__uint(max_entries, 1);
 	__type(key, __u32);
 	__type(value, __u64);
-} elec_callers SEC(".maps");
+} elec_clients SEC(".maps");
 
 /* One counter per verdict and CPU (F11). */
 struct elec_counters {
@@ -125,16 +125,16 @@ struct {
 
 /* The scratch buffer holds a payload while its checksum or tag is computed. */
 #define ELEC_SUM_BYTES 512 /* bpf_csum_diff takes no more on 6.1 */
-#define ELEC_SUM_PARTS ((ELEC_JUMBO_BYTES_MAX + ELEC_SUM_BYTES - 1) / ELEC_SUM_BYTES)
+#define ELEC_SUM_CHUNKS ((ELEC_JUMBO_BYTES_MAX + ELEC_SUM_BYTES - 1) / ELEC_SUM_BYTES)
 
 /* Bounds a word index in a read batch without a branch, which in a loop would multiply the verifier's work. */
-#define ELEC_ROW_MASK 0xff
-_Static_assert(ELEC_ROW_WORDS <= ELEC_ROW_MASK, "every word of a row");
+#define ELEC_BATCH_MASK 0xff
+_Static_assert(ELEC_BATCH_WORDS <= ELEC_BATCH_MASK, "every word of a row");
 
 struct elec_scratch {
-	__u8 payload[ELEC_SUM_PARTS * ELEC_SUM_BYTES];
+	__u8 payload[ELEC_SUM_CHUNKS * ELEC_SUM_BYTES];
 	/* A client's request, while `payload` receives the response. A query fits after any masked index. */
-	__u64 asked[ELEC_ROW_MASK + ELEC_ASK_WORDS + ELEC_QUESTION_WORDS];
+	__u64 request[ELEC_BATCH_MASK + ELEC_QUERY_HDR_WORDS + ELEC_QUERY_WORDS];
 } __attribute__((aligned(8)));
 
 struct {
@@ -148,7 +148,7 @@ struct {
  * Clamps an already checked value, to restore its bounds for the verifier. Older verifiers (6.1) do not apply a check
  * to copies made before it. Inline assembly keeps the compiler from separating the check from the copy.
  */
-#define elec_between(min, value, max)                                                                    \
+#define elec_clamp(min, value, max)                                                                    \
 	({                                                                                               \
 		__u64 bounded_ = (value);                                                                \
 		asm volatile("if %0 >= %1 goto +1\n\t%0 = %1\n\tif %0 <= %2 goto +1\n\t%0 = %2"            \
@@ -158,7 +158,7 @@ struct {
 	})
 
 /* The longest payload that the programs process. It is a load-time constant, so it bounds loops for the verifier. */
-static __always_inline __u32 elec_room(void)
+static __always_inline __u32 elec_payload_max(void)
 {
 	__u32 slot = elec_params.slot_payload_bytes;
 

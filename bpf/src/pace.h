@@ -28,10 +28,10 @@ static __always_inline void elec_pace(struct __sk_buff *skb)
 		return;
 	/* Only one thread at a time sends on this socket. */
 	now = bpf_ktime_get_ns();
-	at = c->departs_ns > now ? c->departs_ns : now;
+	at = c->next_departure_ns > now ? c->next_departure_ns : now;
 	if (at > now + ELEC_PACE_HORIZON_NS)
 		at = now + ELEC_PACE_HORIZON_NS;
-	c->departs_ns = at + (skb->len * c->pace_kib_ns >> 10);
+	c->next_departure_ns = at + (skb->len * c->pace_kib_ns >> 10);
 	skb->tstamp = at;
 }
 

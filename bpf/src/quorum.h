@@ -37,7 +37,7 @@ static __always_inline int elec_vote(struct elec_frame *f, struct elec_control *
 	if (vote >> ELEC_VOTE_EPOCH_SHIFT != epoch || round->op < h->last)
 		return ELEC_DROP_VOTE_STALE;
 	/* The match index rises even if the round is over, and covers earlier acks that were lost. */
-	if (elec_raise(&c->acked[elec_between(0, peer, ELEC_MEMBERS_MAX - 1)], epoch, h->last) < 0)
+	if (elec_raise(&c->acked[elec_clamp(0, peer, ELEC_MEMBERS_MAX - 1)], epoch, h->last) < 0)
 		return ELEC_PASS_CONTENDED;
 
 	tag = epoch << ELEC_VOTE_EPOCH_SHIFT |
@@ -52,25 +52,25 @@ static __always_inline int elec_vote(struct elec_frame *f, struct elec_control *
 
 	/* L2: the word includes the epoch and op, so the CAS fails if another round has reused the slot (A8). */
 	for (int i = 0; i < ELEC_SWAP_TRIES; i++) {
-		__u64 was;
+		__u64 old;
 		__u32 votes;
 
 		if (vote & bit)
 			return ELEC_DROP_VOTE_REPEATED;
-		was = elec_swap(&round->vote, vote, vote | bit);
-		if (was == vote) {
+		old = elec_cas(&round->vote, vote, vote | bit);
+		if (old == vote) {
 			/* L3: exactly one packet crosses the threshold. */
 			votes = elec_popcount((vote | bit) & voters);
 			if (votes < threshold)
 				return ELEC_DROP_VOTE;
 			if (votes > threshold)
 				return ELEC_DROP_VOTE_REPEATED;
-			return elec_take_bell(&c->ring_on_quorum, ~0ull) ? ELEC_PASS_QUORUM :
+			return elec_claim_doorbell(&c->ring_on_quorum, ~0ull) ? ELEC_PASS_QUORUM :
 									   ELEC_DROP_QUORUM_QUIET;
 		}
-		if ((was & ~ELEC_VOTERS) != tag)
+		if ((old & ~ELEC_VOTERS) != tag)
 			return ELEC_DROP_VOTE_STALE;
-		vote = was;
+		vote = old;
 	}
 	return ELEC_PASS_CONTENDED;
 }

@@ -11,7 +11,7 @@
 #define ELEC_ACK_TTL 64
 
 /* Addresses the header copies to the sender, for a payload of this length. */
-static __always_inline void elec_turn_round(struct elec_frame *f, __u32 payload_bytes)
+static __always_inline void elec_reverse_headers(struct elec_frame *f, __u32 payload_bytes)
 {
 	__u16 bytes = ELEC_L4_BYTES + payload_bytes;
 	__u8 mac[ETH_ALEN];
@@ -54,7 +54,7 @@ static __always_inline void elec_ack_headers(struct elec_frame *f)
 	struct elec_hdr *h = &f->l4.hdr;
 
 	h->targets = 1u << (h->sender & 31);
-	elec_turn_round(f, 0);
+	elec_reverse_headers(f, 0);
 	/* view, first, last, round_tag, leader_epoch, group, config_hash and the key echo the Prepare. */
 	h->kind = h->kind == ELEC_KIND_ASK_TAIL ? ELEC_KIND_TAIL : ELEC_KIND_PREPARE_OK;
 	h->flags &= ELEC_FLAG_KEY_1;
@@ -62,18 +62,18 @@ static __always_inline void elec_ack_headers(struct elec_frame *f)
 }
 
 /* Builds the headers of a Message to a client. */
-static __always_inline void elec_answer_headers(struct elec_frame *f, __u64 view, __u32 payload_bytes)
+static __always_inline void elec_response_headers(struct elec_frame *f, __u64 view, __u32 payload_bytes)
 {
 	struct elec_hdr *h = &f->l4.hdr;
 
-	elec_turn_round(f, payload_bytes);
+	elec_reverse_headers(f, payload_bytes);
 	h->flags = 0;
 	h->targets = 0;
 	h->view = view;
 	h->first = 0;
 	h->last = 0;
 	h->round_tag = 0;
-	h->leader_epoch = ELEC_TOLD_BY_KERNEL;
+	h->leader_epoch = ELEC_FROM_KERNEL;
 	h->auth_tag = 0;
 }
 
@@ -152,8 +152,8 @@ static __always_inline long elec_reply_from_scratch(void *ctx, bool xdp, struct 
 
 	if (!scratch)
 		return -1;
-	n = elec_between(1, n, ELEC_PAYLOAD_BYTES_MAX);
-	elec_answer_headers(f, ((struct elec_told *)scratch->payload)->view, n);
+	n = elec_clamp(1, n, ELEC_PAYLOAD_BYTES_MAX);
+	elec_response_headers(f, ((struct elec_response_hdr *)scratch->payload)->view, n);
 	if (xdp ? bpf_xdp_store_bytes(ctx, at, scratch->payload, n) : bpf_skb_store_bytes(ctx, at, scratch->payload, n, 0))
 		return -1;
 	sum = elec_sum_scratch(scratch, n);

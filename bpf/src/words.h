@@ -27,7 +27,7 @@ static __always_inline __u64 elec_load(__u64 *word)
 }
 
 /* Compare-and-swap with a full barrier. Returns the previous value. */
-static __always_inline __u64 elec_swap(__u64 *word, __u64 expected, __u64 desired)
+static __always_inline __u64 elec_cas(__u64 *word, __u64 expected, __u64 desired)
 {
 	return __sync_val_compare_and_swap(word, expected, desired);
 }
@@ -67,25 +67,25 @@ static __always_inline int elec_raise(__u64 *word, __u64 epoch, __u64 op)
 	__u64 seen = elec_load(word);
 
 	for (int i = 0; i < ELEC_SWAP_TRIES; i++) {
-		__u64 was;
+		__u64 old;
 
 		if (seen >= elec_tagged(epoch, op))
 			return 0;
-		was = elec_swap(word, seen, elec_tagged(epoch, op));
+		old = elec_cas(word, seen, elec_tagged(epoch, op));
 
-		if (was == seen)
+		if (old == seen)
 			return 1;
-		seen = was;
+		seen = old;
 	}
 	return -1;
 }
 
 /* Claims an armed doorbell. Returns true for exactly one caller once `value` has reached its threshold. */
-static __always_inline bool elec_take_bell(__u64 *armed, __u64 value)
+static __always_inline bool elec_claim_doorbell(__u64 *armed, __u64 value)
 {
 	__u64 at = *(volatile __u64 *)armed;
 
-	return at && value >= at && elec_swap(armed, at, 0) == at;
+	return at && value >= at && elec_cas(armed, at, 0) == at;
 }
 
 /* Wakes user space. A full ring is harmless, because it is readable already. */

@@ -1,6 +1,6 @@
 //! Internal: the encoding of the kernel read cache's entries (L14).
 //!
-//! `bpf/src/answer.h` reads these entries as `struct elec_answer`. Messages start with `struct elec_ask` or `struct elec_told`.
+//! `bpf/src/read_cache.h` reads these entries as `struct elec_cache_entry`. Messages start with `struct elec_query_hdr` or `struct elec_response_hdr`.
 
 use std::hash::{Hash, Hasher};
 use std::net::{IpAddr, SocketAddr};

@@ -28,7 +28,7 @@
 #define ELEC_JUMBO_BYTES_MAX 8892
 
 /* Prepares per GSO batch. This bounds the cost of a lost packet and the program's run time. */
-#define ELEC_TRAIN_MAX 16
+#define ELEC_GSO_SEGMENTS_MAX 16
 
 /* Header of a log slot; the payload follows it. */
 #define ELEC_SLOT_HDR_BYTES 64
@@ -37,11 +37,11 @@
  * Read cache sizes in 8-byte words: a query's header and longest body, a response's header, and the longest
  * response including its header. The programs do not know the path MTU, so a response fits IPv6's minimum.
  */
-#define ELEC_ASK_WORDS 3
-#define ELEC_QUESTION_WORDS 32
-#define ELEC_TOLD_WORDS 4
-#define ELEC_ANSWER_WORDS ((1280 - 40 - 8 - ELEC_HDR_BYTES) / 8)
+#define ELEC_QUERY_HDR_WORDS 3
+#define ELEC_QUERY_WORDS 32
+#define ELEC_RESPONSE_HDR_WORDS 4
+#define ELEC_RESPONSE_WORDS ((1280 - 40 - 8 - ELEC_HDR_BYTES) / 8)
 /* The longest read batch, and the longest response to one. */
-#define ELEC_ROW_WORDS (ELEC_PAYLOAD_BYTES_MAX / 8)
+#define ELEC_BATCH_WORDS (ELEC_PAYLOAD_BYTES_MAX / 8)
 
 #endif

@@ -37,11 +37,11 @@ struct elec_params {
 	__u8 xdp_generic; /* XDP runs in generic mode */
 	__u8 authenticated; /* the group has keys (F4) */
 	__u8 pad[3];
-	__u32 answers; /* read cache and allowlist size: a power of two, or 0 to disable (L14) */
+	__u32 cache_slots; /* read cache and allowlist size: a power of two, or 0 to disable (L14) */
 	__u32 pad1;
-	__u64 answer_seed; /* secret seed for hashing queries and client addresses */
+	__u64 cache_seed; /* secret seed for hashing queries and client addresses */
 	__u8 addr[16]; /* own address; IPv4 is mapped (::ffff:a.b.c.d) */
-	__u8 carrier_addr[16]; /* multicast destination of broadcast templates (L7) */
+	__u8 template_addr[16]; /* multicast destination of broadcast templates (L7) */
 };
 
 struct elec_member {
@@ -85,8 +85,8 @@ struct elec_control {
 	__u64 lease_ns; /* CLOCK_MONOTONIC time until which the gate may be used (F2) */
 	__u64 virtual_now_ns;
 	__u64 own_mac; /* {valid:16, mac:48}: the interface's MAC address */
-	__u64 answer_until_ns; /* CLOCK_BOOTTIME until which the read cache may respond (L14) */
-	__u64 protects; /* the host has IPsec policies, so responses must go through the stack (L14) */
+	__u64 cache_until_ns; /* CLOCK_BOOTTIME until which the read cache may respond (L14) */
+	__u64 has_ipsec; /* the host has IPsec policies, so responses must go through the stack (L14) */
 	__u64 pace_kib_ns; /* pacing interval per KiB of long messages; zero disables pacing */
 	/* line 2: doorbells. User space arms them, and the program that rings one resets it to zero. */
 	__u64 ring_at_op; /* ring when an op >= this is logged */
@@ -96,11 +96,11 @@ struct elec_control {
 	/* line 3: stored by the kernel programs */
 	__u64 commit; /* tagged {epoch, op}: highest commit number seen (F10) */
 	__u64 last_leader_ns; /* time of the leader's last packet that was not a duplicate (U9) */
-	__u64 carriers; /* broadcast templates that reached the egress program */
-	__u64 heard_op; /* tagged {epoch, op}: highest op in the leader's Prepares (U9) */
-	__u64 heard_count; /* tagged {epoch, seq}: highest sequence number in its Commits (U9) */
-	__u64 answered; /* the read cache had a hit since user space cleared this */
-	__u64 departs_ns; /* CLOCK_MONOTONIC at which the next long message may leave */
+	__u64 templates; /* broadcast templates that reached the egress program */
+	__u64 leader_op; /* tagged {epoch, op}: highest op in the leader's Prepares (U9) */
+	__u64 leader_seq; /* tagged {epoch, seq}: highest sequence number in its Commits (U9) */
+	__u64 cache_hit; /* the read cache had a hit since user space cleared this */
+	__u64 next_departure_ns; /* CLOCK_MONOTONIC at which the next long message may leave */
 	__u64 pad3;
 	/* per peer */
 	__u64 acked[ELEC_MEMBERS_MAX]; /* tagged {epoch, op}: match index (L2) */
@@ -135,19 +135,22 @@ struct elec_slot {
 };
 
 /* A read cache entry. User space writes it under a seqlock: `version` is odd during a write. */
-struct elec_answer {
+struct elec_cache_entry {
 	__u64 version; /* 0: never written */
 	__u64 hash; /* of the query */
 	__u32 bytes; /* length of the response; 0 if the slot is empty */
 	__u32 used; /* set by the program; user space clears it */
 	/* The masked descriptor, the query's body, and the response with its header, each zero-padded to words. */
-	__u64 words[1 + ELEC_QUESTION_WORDS + ELEC_ANSWER_WORDS];
+	__u64 words[1 + ELEC_QUERY_WORDS + ELEC_RESPONSE_WORDS];
 };
 
 _Static_assert(sizeof(struct elec_slot) == ELEC_SLOT_HDR_BYTES, "slot header");
 _Static_assert(sizeof(struct elec_round) == 64, "one cache line per round");
 
-/* One counter per verdict (F11). PASS leaves the packet unmodified, DROP consumes it, TX rewrites it as a reply. */
+/*
+ * One counter per verdict (F11), named after its metric. PASS leaves the packet unmodified, DROP consumes it, and TX
+ * rewrites it into a reply.
+ */
 enum elec_verdict {
 	ELEC_PASS_FOREIGN, /* not for this endpoint */
 	ELEC_PASS_FRAMING, /* fragments, IP options, unsupported GSO batches or no checksum */

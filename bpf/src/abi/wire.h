@@ -20,7 +20,7 @@
 /* Selects key slot 1 instead of slot 0 for the tag. Ignored in a group without keys. */
 #define ELEC_FLAG_KEY_1 2
 /* This Prepare's payload may be padded to the segment size of its GSO batch. */
-#define ELEC_FLAG_FILLED 4
+#define ELEC_FLAG_PADDED 4
 
 /* The bit of `leader_epoch` that marks an encrypted payload. The log keeps it, and an ack echoes it. */
 #define ELEC_EPOCH_ENCRYPTED 0x8000
@@ -64,42 +64,42 @@ struct elec_hdr {
 _Static_assert(sizeof(struct elec_hdr) == ELEC_HDR_BYTES, "header has no implicit padding");
 
 /* The headers of a cacheable client request and of its response. The application's bytes follow each. */
-struct elec_ask {
-	__u64 about; /* defined by the application; the bits in ELEC_ASK_ABOUT are part of the query */
+struct elec_query_hdr {
+	__u64 desc; /* defined by the application; the bits in ELEC_DESC_MASK are part of the query */
 	__u64 client;
 	__u64 request; /* the request number, with an ELEC_*_MARK in its two highest bits */
 };
 
-struct elec_told {
-	__u64 about;
+struct elec_response_hdr {
+	__u64 desc;
 	__u64 view;
 	__u64 client; /* both echo the query */
 	__u64 request;
 };
 
 /* All but bytes 4 and 5, which hold the attempt number. */
-#define ELEC_ASK_ABOUT 0xffff0000ffffffffull
+#define ELEC_DESC_MASK 0xffff0000ffffffffull
 /* Retries go to user space, because the kernel's response may have been undeliverable. */
-#define ELEC_ASK_COPY(about) ((about) >> 32 & 0xffff)
+#define ELEC_DESC_ATTEMPT(desc) ((desc) >> 32 & 0xffff)
 /* A linearizable read. Mark 3, a stale read, is never cached. */
-#define ELEC_ASK_MARK 2
+#define ELEC_READ_MARK 2
 /* At a follower, all writes of one kind map to one query without a body, whose response is a redirect. */
 #define ELEC_WRITE_MARK 0
-#define ELEC_WRITE_ABOUT(about) (((about) & 0xffff) | 1ull << 63)
+#define ELEC_WRITE_DESC(desc) (((desc) & 0xffff) | 1ull << 63)
 
 /*
  * A read batch is a query header with this mark, then several queries with their headers, then padding. Its response
  * is never longer. It is a response header, then the descriptor and body of each response. All parts are word-aligned.
  */
-#define ELEC_ROW_MARK 1
+#define ELEC_BATCH_MARK 1
 /* The length of a query's body, or of all the queries in a batch. */
-#define ELEC_ASK_BYTES(about) ((about) >> 16 & 0xffff)
+#define ELEC_DESC_BYTES(desc) ((desc) >> 16 & 0xffff)
 /* The descriptor of a batch's response. */
-#define ELEC_ROW_TOLD(about) (((about) & 0xffff) + 1)
+#define ELEC_BATCH_RESPONSE_DESC(desc) (((desc) & 0xffff) + 1)
 /* The `leader_epoch` of a response from the kernel. It tells the client that read batches are supported. */
-#define ELEC_TOLD_BY_KERNEL 1
+#define ELEC_FROM_KERNEL 1
 
-_Static_assert(sizeof(struct elec_ask) == 8 * ELEC_ASK_WORDS, "words");
-_Static_assert(sizeof(struct elec_told) == 8 * ELEC_TOLD_WORDS, "words");
+_Static_assert(sizeof(struct elec_query_hdr) == 8 * ELEC_QUERY_HDR_WORDS, "words");
+_Static_assert(sizeof(struct elec_response_hdr) == 8 * ELEC_RESPONSE_HDR_WORDS, "words");
 
 #endif

@@ -54,8 +54,8 @@ struct Entry {
 /// The kernel serves only clients that recently reached this process ([`Self::admit`]), so the cache does not
 /// bypass a firewall.
 ///
-/// A query is a message that starts with `struct elec_ask` of `bpf/src/abi/wire.h`, and a response starts
-/// with `struct elec_told`. A read batch is served only if every query hits; otherwise
+/// A query is a message that starts with `struct elec_query_hdr` of `bpf/src/abi/wire.h`, and a response starts
+/// with `struct elec_response_hdr`. A read batch is served only if every query hits; otherwise
 /// the whole batch goes to the process.
 ///
 /// On a follower, the response cached for one write serves all writes: it redirects the client to the leader.

@@ -49,7 +49,7 @@ pub struct Params {
 }
 
 impl Params {
-    /// Returns the longest payload that the program processes (`elec_room`).
+    /// Returns the longest payload that the program processes (`elec_payload_max`).
     pub(super) fn payload_max(&self) -> usize {
         crate::abi::PAYLOAD_BYTES_MAX.max(self.slot_payload_bytes as usize)
     }

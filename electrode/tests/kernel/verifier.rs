@@ -49,8 +49,8 @@ fn load(params: elec_params, worst: &mut BTreeMap<&'static str, u32>) {
     let slot_bytes = size_of::<elec_slot_hdr>() + params.slot_payload_bytes as usize + 8;
     open.maps.elec_slots.set_value_size(slot_bytes.next_multiple_of(8) as u32).unwrap();
     open.maps.elec_rounds.set_max_entries(params.window).unwrap();
-    open.maps.elec_answers.set_max_entries(params.answers.max(1)).unwrap();
-    open.maps.elec_callers.set_max_entries(params.answers.max(1)).unwrap();
+    open.maps.elec_cache.set_max_entries(params.answers.max(1)).unwrap();
+    open.maps.elec_clients.set_max_entries(params.answers.max(1)).unwrap();
     let skel = open.load().unwrap_or_else(|e| panic!("load: {e:#}"));
     for (name, program) in [
         ("elec_tx", skel.progs.elec_tx.as_fd()),
@@ -87,7 +87,7 @@ fn variants() -> Vec<elec_params> {
                 lease_required: flag(2),
                 xdp_generic: flag(3),
                 authenticated: flag(4),
-                answers: 64 * u32::from(flag(5)),
+                cache_slots: 64 * u32::from(flag(5)),
                 ..base
             });
         }

@@ -99,13 +99,13 @@ impl FastPath for Ebpf {
     fn leader_progress(&self, epoch: Epoch) -> LeaderProgress {
         let of_epoch = |word: &AtomicU64| words::op_in_epoch(word.load(Ordering::Acquire), epoch);
         LeaderProgress {
-            op: of_epoch(self.control.heard_op()),
-            count: of_epoch(self.control.heard_count()).0,
+            op: of_epoch(self.control.leader_op()),
+            count: of_epoch(self.control.leader_seq()).0,
         }
     }
 
     fn reset_commit_seq(&mut self, epoch: Epoch, count: u64) {
-        self.control.heard_count().store(words::tagged(epoch, OpNumber(count)), Ordering::Release);
+        self.control.leader_seq().store(words::tagged(epoch, OpNumber(count)), Ordering::Release);
     }
 
     fn orphan_expiry_ns(&self) -> u64 {
@@ -153,7 +153,7 @@ impl FastPath for Ebpf {
     }
 
     fn templates_seen(&self) -> Option<u64> {
-        self.broadcast.then(|| self.control.carriers().load(Ordering::Relaxed))
+        self.broadcast.then(|| self.control.templates().load(Ordering::Relaxed))
     }
 
     fn egress_ifindex(&self) -> Option<u32> {

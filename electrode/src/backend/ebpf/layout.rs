@@ -100,7 +100,7 @@ same_verdicts! {
 pub(super) const CACHE_ENTRY_WORDS: usize =
     1 + (read_cache::QUERY_BYTES_MAX + read_cache::RESPONSE_BYTES_MAX) / 8;
 const _: () =
-    assert!(size_of::<c::elec_answer>() == offset_of!(c::elec_answer, words) + 8 * CACHE_ENTRY_WORDS);
+    assert!(size_of::<c::elec_cache_entry>() == offset_of!(c::elec_cache_entry, words) + 8 * CACHE_ENTRY_WORDS);
 
 pub(super) const SLOT_HEADER_BYTES: usize = size_of::<c::elec_slot_hdr>();
 const _: () = assert!(SLOT_HEADER_BYTES == abi::SLOT_HEADER_BYTES);

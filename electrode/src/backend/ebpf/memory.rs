@@ -137,8 +137,8 @@ impl Control {
             WordId::Released => self.released(),
             WordId::Durable => self.durable(),
             WordId::Commit => self.commit(),
-            WordId::LeaderOp => self.heard_op(),
-            WordId::LeaderSeq => self.heard_count(),
+            WordId::LeaderOp => self.leader_op(),
+            WordId::LeaderSeq => self.leader_seq(),
             WordId::RingAtOp => self.ring_at_op(),
             WordId::RingAtCommit => self.ring_at_commit(),
             WordId::RingOnQuorum => self.ring_on_quorum(),
@@ -169,19 +169,19 @@ impl Control {
         /// Time of the leader's last packet that was not a duplicate (U9).
         last_leader_ns;
         /// Tagged: highest op in the leader's Prepares (U9).
-        heard_op;
+        leader_op;
         /// Tagged: highest sequence number in the leader's Commits (U9).
-        heard_count;
+        leader_seq;
         /// Number of broadcast templates that reached the egress program.
-        carriers;
+        templates;
         /// Time until which the read cache may respond (L14).
-        answer_until_ns;
+        cache_until_ns;
         /// The host has IPsec policies, so responses must go through the stack (L14).
-        protects;
+        has_ipsec;
         /// Pacing interval per KiB of long messages.
         pace_kib_ns;
         /// The read cache had a hit since user space cleared this word (L14).
-        answered;
+        cache_hit;
         /// The programs' clock in tests.
         virtual_now_ns;
     }

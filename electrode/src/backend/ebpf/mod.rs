@@ -64,7 +64,7 @@ impl NextHops for HopWords {
     }
 
     fn set_ipsec_active(&self, has_ipsec: bool) {
-        self.0.protects().store(has_ipsec.into(), Ordering::Release);
+        self.0.has_ipsec().store(has_ipsec.into(), Ordering::Release);
     }
 }
 
@@ -135,9 +135,9 @@ pub(crate) fn params(
         lease_required: leased.into(),
         xdp_generic: (config.hook == Hook::XdpGeneric).into(),
         authenticated: config.keys.is_some().into(),
-        answers: config.answers,
+        cache_slots: config.answers,
         addr: address_bytes(&own),
-        carrier_addr: address_bytes(&template_address(own)),
+        template_addr: address_bytes(&template_address(own)),
         ..Default::default()
     }
 }
@@ -157,10 +157,10 @@ impl Ebpf {
         // Orphaned programs could serve reads while the next incarnation votes for another leader. In a time
         // namespace, the programs' clock differs from this process's.
         if leased || crate::clock::is_boot_shifted() {
-            params.answers = 0;
+            params.cache_slots = 0;
         }
         // A secret seed keeps clients from crafting hash collisions.
-        params.answer_seed = RandomState::new().build_hasher().finish();
+        params.cache_seed = RandomState::new().build_hasher().finish();
         let Object { tx, rx_tc, rx_xdp, maps } = Object::load(&params)?;
         let mut ebpf = Self::with_maps(config, maps, &params, crate::clock::monotonic_ns())?;
         let tx = config.offloads.broadcast.then_some(tx);
@@ -182,11 +182,11 @@ impl Ebpf {
             0 => |_: &Control| crate::clock::boot_ns(),
             _ => |control: &Control| control.virtual_now_ns().load(Ordering::Relaxed),
         };
-        let read_cache = (params.answers > 0).then(|| {
+        let read_cache = (params.cache_slots > 0).then(|| {
             read_cache::CacheMaps::new(
                 [maps.cache_entries, maps.cache_clients],
                 Arc::clone(&control),
-                params.answer_seed,
+                params.cache_seed,
                 now_ns,
             )
         });

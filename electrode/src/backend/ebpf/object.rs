@@ -149,8 +149,8 @@ impl Maps {
             slots: map(&maps.elec_slots)?,
             counters: map(&maps.elec_counters)?,
             doorbell: map(&maps.elec_bell)?,
-            cache_entries: map(&maps.elec_answers)?,
-            cache_clients: map(&maps.elec_callers)?,
+            cache_entries: map(&maps.elec_cache)?,
+            cache_clients: map(&maps.elec_clients)?,
         })
     }
 }
@@ -185,9 +185,9 @@ fn load_programs<T>(
     let slot_bytes = (SLOT_HEADER_BYTES + params.slot_payload_bytes as usize + 8).next_multiple_of(8);
     open.maps.elec_slots.set_value_size(slot_bytes as u32).map_err(size_error)?;
     open.maps.elec_rounds.set_max_entries(params.window).map_err(size_error)?;
-    if params.answers > 0 {
-        open.maps.elec_answers.set_max_entries(params.answers).map_err(size_error)?;
-        open.maps.elec_callers.set_max_entries(params.answers).map_err(size_error)?;
+    if params.cache_slots > 0 {
+        open.maps.elec_cache.set_max_entries(params.cache_slots).map_err(size_error)?;
+        open.maps.elec_clients.set_max_entries(params.cache_slots).map_err(size_error)?;
     }
 
     let skel = open.load().map_err(|e| load_error("load the BPF programs", &e))?;

@@ -4,7 +4,7 @@ use std::mem::offset_of;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering, fence};
 
-use electrode_bpf::types::elec_answer;
+use electrode_bpf::types::elec_cache_entry;
 use libbpf_rs::MapHandle;
 
 use super::memory::{Control, Mapping};
@@ -32,24 +32,24 @@ impl CacheMaps {
     }
 
     fn word(&self, slot: u32, offset: usize) -> &AtomicU64 {
-        assert!(offset + 8 <= size_of::<elec_answer>());
+        assert!(offset + 8 <= size_of::<elec_cache_entry>());
         // SAFETY: inside the element, aligned because callers pass field offsets, and only ever accessed as an atomic.
         unsafe { AtomicU64::from_ptr(self.entries.element(slot).add(offset).cast()) }
     }
 
     fn half_word(&self, slot: u32, offset: usize) -> &AtomicU32 {
-        assert!(offset + 4 <= size_of::<elec_answer>());
+        assert!(offset + 4 <= size_of::<elec_cache_entry>());
         // SAFETY: as above.
         unsafe { AtomicU32::from_ptr(self.entries.element(slot).add(offset).cast()) }
     }
 
     fn rewrite(&self, slot: u32, write: impl FnOnce()) {
-        let version = self.word(slot, offset_of!(elec_answer, version));
+        let version = self.word(slot, offset_of!(elec_cache_entry, version));
         shared::seqlock_write(version, || fence(Ordering::SeqCst), write);
     }
 
     fn bytes(&self, slot: u32) -> &AtomicU32 {
-        self.half_word(slot, offset_of!(elec_answer, bytes))
+        self.half_word(slot, offset_of!(elec_cache_entry, bytes))
     }
 }
 
@@ -64,10 +64,10 @@ impl CacheTable for CacheMaps {
 
     fn write(&mut self, slot: u32, entry: &CacheEntry) {
         self.rewrite(slot, || {
-            self.word(slot, offset_of!(elec_answer, hash)).store(entry.hash, Ordering::Relaxed);
+            self.word(slot, offset_of!(elec_cache_entry, hash)).store(entry.hash, Ordering::Relaxed);
             self.bytes(slot).store(entry.bytes, Ordering::Relaxed);
             for (word, index) in entry.words.iter().zip(0..) {
-                let offset = offset_of!(elec_answer, words) + 8 * index;
+                let offset = offset_of!(elec_cache_entry, words) + 8 * index;
                 self.word(slot, offset).store(*word, Ordering::Relaxed);
             }
         });
@@ -78,16 +78,16 @@ impl CacheTable for CacheMaps {
     }
 
     fn take_used(&mut self, slot: u32) -> bool {
-        let used = self.half_word(slot, offset_of!(elec_answer, used));
+        let used = self.half_word(slot, offset_of!(elec_cache_entry, used));
         used.load(Ordering::Relaxed) != 0 && used.swap(0, Ordering::Relaxed) != 0
     }
 
     fn allow_until(&mut self, ns: u64) {
-        self.control.answer_until_ns().store(ns, Ordering::SeqCst);
+        self.control.cache_until_ns().store(ns, Ordering::SeqCst);
     }
 
     fn take_hit(&mut self) -> bool {
-        let hit = self.control.answered();
+        let hit = self.control.cache_hit();
         hit.load(Ordering::Relaxed) != 0 && hit.swap(0, Ordering::Relaxed) != 0
     }
 

@@ -44,7 +44,7 @@ pub(super) struct PrepareOutcome {
     pub rang: bool,
 }
 
-/// `elec_swap`.
+/// `elec_cas`.
 fn cas(memory: &LoomMemory, word: &AtomicU64, expected: u64, new: u64) -> Result<u64, u64> {
     let barrier = memory.bug != Plant::SwapNoBarrier;
     if barrier {
@@ -78,7 +78,7 @@ fn load_gate(memory: &LoomMemory) -> GateWord {
     })
 }
 
-/// `elec_take_bell`: true for exactly one caller once `value` has reached it.
+/// `elec_claim_doorbell`: true for exactly one caller once `value` has reached it.
 fn claim_doorbell(memory: &LoomMemory, doorbell: &AtomicU64, value: u64) -> bool {
     let threshold = doorbell.load(Relaxed);
     threshold != 0 && value >= threshold && cas(memory, doorbell, threshold, 0).is_ok()

@@ -46,7 +46,7 @@ impl Entry {
         );
     }
 
-    /// Mirrors `elec_find_answer`, with the full barriers that `elec_load` has on weakly ordered CPUs.
+    /// Mirrors `elec_cache_lookup`, with the full barriers that `elec_load` has on weakly ordered CPUs.
     fn read(&self) -> Option<[u64; 2]> {
         let load = || {
             fence(Ordering::SeqCst);

@@ -8,7 +8,7 @@ use std::ptr;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use electrode_bpf::types::{
-    elec_answer, elec_config, elec_control, elec_key, elec_keys, elec_round, elec_slot_hdr as SlotHeader,
+    elec_cache_entry, elec_config, elec_control, elec_key, elec_keys, elec_round, elec_slot_hdr as SlotHeader,
 };
 use libbpf_rs::MapHandle;
 
@@ -42,10 +42,10 @@ impl From<&elec_control> for Control {
             ring_on_quorum: raw.ring_on_quorum,
             commit: raw.commit,
             last_leader_ns: raw.last_leader_ns,
-            heard_op: raw.heard_op,
-            heard_count: raw.heard_count,
-            answer_until_ns: raw.answer_until_ns,
-            answered: raw.answered,
+            heard_op: raw.leader_op,
+            heard_count: raw.leader_seq,
+            answer_until_ns: raw.cache_until_ns,
+            answered: raw.cache_hit,
             acked: raw.acked,
             incarnation: raw.incarnation,
         }
@@ -161,7 +161,7 @@ impl Inspector {
 
     pub(super) fn count_template(&self) {
         // SAFETY: aligned, inside the mapping, and accessed as an atomic by user space.
-        let templates = unsafe { AtomicU64::from_ptr(&raw mut (*self.control()).carriers) };
+        let templates = unsafe { AtomicU64::from_ptr(&raw mut (*self.control()).templates) };
         templates.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -208,7 +208,7 @@ impl Inspector {
             // SAFETY: an element of one word, and nobody writes now.
             *client = unsafe { read(self.cache_clients.element(slot as u32)) };
             // SAFETY: an element, which is as large as an answer, and nobody writes now.
-            let elec_answer { hash, bytes, used, .. } =
+            let elec_cache_entry { hash, bytes, used, .. } =
                 unsafe { read(self.cache_entries.element(slot as u32)) };
             kernel.answers[slot] = (bytes != 0).then(|| CacheEntry { hash, bytes, words: Vec::new() });
             kernel.answers_used[slot] = used != 0;

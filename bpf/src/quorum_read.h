@@ -3,21 +3,21 @@
  * Follower: responds to a quorum read with the log's tail (rule L16). The caller has checked the view and source.
  * `gate` is the word that it loaded before those checks (F0), in state Follow.
  */
-#ifndef ELEC_TAIL_H
-#define ELEC_TAIL_H
+#ifndef ELEC_QUORUM_READ_H
+#define ELEC_QUORUM_READ_H
 
 #include "reply.h"
 #include "words.h"
 
-static __always_inline int elec_tell_tail(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c,
+static __always_inline int elec_reply_tail(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c,
 					  __u64 gate)
 {
 	/* F0: the view that the caller compared may belong to a later epoch. */
-	__u64 again = elec_load(&c->gate);
+	__u64 current = elec_load(&c->gate);
 
-	if (elec_state_of(again ^ gate) || elec_epoch_of(again ^ gate))
+	if (elec_state_of(current ^ gate) || elec_epoch_of(current ^ gate))
 		return ELEC_PASS_RACED;
-	f->l4.hdr.last = elec_op_of(again);
+	f->l4.hdr.last = elec_op_of(current);
 	return elec_reply(ctx, xdp, f) ? ELEC_DROP_ACK_FAILED : ELEC_TX_TAIL;
 }
 
