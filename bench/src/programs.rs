@@ -171,7 +171,7 @@ fn params(me: ReplicaId) -> elec_params {
         offload_fast_ack: 1,
         offload_quorum: 1,
         addr: mapped(own.ip()),
-        carrier_addr: mapped([239, 192, 69, 67].into()),
+        template_addr: mapped([239, 192, 69, 67].into()),
         ..Default::default()
     }
 }

@@ -49,8 +49,8 @@ fn load(params: elec_params, worst: &mut BTreeMap<&'static str, u32>) {
     let slot_bytes = size_of::<elec_slot_hdr>() + params.slot_payload_bytes as usize + 8;
     open.maps.elec_slots.set_value_size(slot_bytes.next_multiple_of(8) as u32).unwrap();
     open.maps.elec_rounds.set_max_entries(params.window).unwrap();
-    open.maps.elec_cache.set_max_entries(params.answers.max(1)).unwrap();
-    open.maps.elec_clients.set_max_entries(params.answers.max(1)).unwrap();
+    open.maps.elec_cache.set_max_entries(params.cache_slots.max(1)).unwrap();
+    open.maps.elec_clients.set_max_entries(params.cache_slots.max(1)).unwrap();
     let skel = open.load().unwrap_or_else(|e| panic!("load: {e:#}"));
     for (name, program) in [
         ("elec_tx", skel.progs.elec_tx.as_fd()),
@@ -138,7 +138,7 @@ fn jumbo_frame_variants_stay_below_kernel_limit() {
     }
     let mut worst = BTreeMap::new();
     let is_expensive =
-        |params: &elec_params| params.members == 2 && params.answers > 0 && params.log_only == 0;
+        |params: &elec_params| params.members == 2 && params.cache_slots > 0 && params.log_only == 0;
     for params in variants()
         .into_iter()
         .filter(is_expensive)
