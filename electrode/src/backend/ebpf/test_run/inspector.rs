@@ -22,7 +22,7 @@ use crate::libbpf::check;
 use crate::model::frame::Mac;
 use crate::model::{Control, Kernel, Round, Slot};
 use crate::read_cache::CacheEntry;
-use crate::types::{OpNumber, View as ViewNumber};
+use crate::types::{OpNumber, View};
 use crate::words::mac_word;
 
 /// A valid next hop; nothing reads the address.
@@ -66,14 +66,7 @@ impl From<&elec_round> for Round {
 }
 
 impl Slot {
-    /// Builds a slot from its header and the bytes after it.
-    pub fn read(raw: &SlotHeader, body: &[u8]) -> Self {
-        let mut slot = Self::default();
-        slot.copy_from(raw, body);
-        slot
-    }
-
-    /// Like [`Slot::read`], but reuses this slot's buffer.
+    /// Copies a raw slot, reusing the payload buffer.
     fn copy_from(&mut self, raw: &SlotHeader, body: &[u8]) {
         let payload = &body[..body.len().min(raw.payload_bytes as usize)];
         let mut buffer = std::mem::take(&mut self.payload);
@@ -165,10 +158,10 @@ impl Inspector {
         templates.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn record_missed(&self, op: OpNumber, view: ViewNumber, peer: usize) {
+    pub(super) fn record_missed(&self, op: OpNumber, view: View, peer: usize) {
         let index = (op.0 & u64::from(self.rounds.len() - 1)) as u32;
         let round: *mut elec_round = self.rounds.element(index).cast();
-        // SAFETY: aligned, inside the mapping, and nobody writes now.
+        // SAFETY: aligned, inside the mapping, and there is no concurrent writer.
         let current: elec_round = unsafe { read(round.cast()) };
         if (current.op, current.view) == (op.0, view.0) {
             // SAFETY: aligned, inside the mapping, and accessed as an atomic by user space.
@@ -179,7 +172,7 @@ impl Inspector {
 
     /// Copies everything except the counters and the words that the ingress program does not use.
     pub(super) fn fetch(&self, kernel: &mut Kernel) {
-        // SAFETY: the map's one element, and nobody writes now.
+        // SAFETY: the map's one element, and there is no concurrent writer.
         let raw: elec_control = unsafe { read(self.control.element(0)) };
         kernel.control = (&raw).into();
         // SAFETY: as above.
@@ -192,7 +185,7 @@ impl Inspector {
         let raw: elec_keys = unsafe { read(self.keys.element(0)) };
         kernel.keys = raw.key.map(|key| key_of(&key));
         for (round, index) in kernel.rounds.iter_mut().zip(0..) {
-            // SAFETY: an element, which is as large as a round, and nobody writes now.
+            // SAFETY: an element, which is as large as a round, and there is no concurrent writer.
             let raw: elec_round = unsafe { read(self.rounds.element(index)) };
             *round = (&raw).into();
         }
@@ -205,9 +198,9 @@ impl Inspector {
     /// Copies the read cache's metadata, without the queries and responses.
     fn fetch_read_cache(&self, kernel: &mut Kernel) {
         for (slot, client) in kernel.callers.iter_mut().enumerate() {
-            // SAFETY: an element of one word, and nobody writes now.
+            // SAFETY: an element of one word, and there is no concurrent writer.
             *client = unsafe { read(self.cache_clients.element(slot as u32)) };
-            // SAFETY: an element, which is as large as an answer, and nobody writes now.
+            // SAFETY: an element, which is as large as a cache entry, and there is no concurrent writer.
             let elec_cache_entry { hash, bytes, used, .. } =
                 unsafe { read(self.cache_entries.element(slot as u32)) };
             kernel.answers[slot] = (bytes != 0).then(|| CacheEntry { hash, bytes, words: Vec::new() });
@@ -217,7 +210,7 @@ impl Inspector {
 
     fn fetch_slot(&self, slot: &mut Slot, index: u32) {
         let element = self.slots.element(index);
-        // SAFETY: an element begins with a slot header, and nobody writes now.
+        // SAFETY: an element begins with a slot header, and there is no concurrent writer.
         let raw: SlotHeader = unsafe { read(element) };
         let bytes = (raw.payload_bytes as usize).min(self.slots.stride() - SLOT_HEADER_BYTES);
         // SAFETY: within the element; nobody writes while this borrow of the memory lasts, which is this function.

@@ -20,7 +20,7 @@ use crate::error::Result;
 use crate::libbpf::check;
 use crate::model::frame::Mac;
 use crate::model::{Action, Kernel, Outcome};
-use crate::types::{OpNumber, View as ViewNumber};
+use crate::types::{OpNumber, View};
 
 /// Larger than any frame that a test run is given, replies included.
 const FRAME_BYTES_MAX: usize = 4096;
@@ -103,7 +103,7 @@ impl Bytecode {
     }
 
     /// Records that the copy of `op` for `peer` failed, as the egress program does (L7).
-    pub fn miss(&self, op: OpNumber, view: ViewNumber, peer: usize) {
+    pub fn miss(&self, op: OpNumber, view: View, peer: usize) {
         self.inspector.record_missed(op, view, peer);
     }
 }
@@ -124,7 +124,7 @@ fn test_run(program: &OwnedFd, frame: &[u8], out: &mut [u8]) -> io::Result<(u32,
 }
 
 /// Derives a run's outcome from the one counter that it incremented, apart from the doorbell's.
-pub fn outcome(
+fn outcome(
     kernel: &Kernel,
     before: &[u64; Verdict::ALL.len()],
     action: Action,
