@@ -2,7 +2,20 @@
 //!
 //! The Linux kernel broadcasts the leader's message, logs and acknowledges it on each follower, and counts the
 //! acknowledgements until they form a quorum. Your protocol handles elections, retransmission, recovery and
-//! storage. For a complete replica, use the `electrode-replica` crate.
+//! storage.
+//!
+//! # Which types to use
+//!
+//! | goal | use |
+//! |---|---|
+//! | replicate a state machine | the `electrode-replica` crate |
+//! | speed up raft-rs | the `electrode-raft` crate |
+//! | speed up another consensus library | [`Transport`](transport::Transport), which retransmits and fragments |
+//! | write your own protocol | [`Endpoint`], or `AsyncEndpoint` with the feature `tokio` |
+//!
+//! An endpoint needs no trait implementation. Open it with an [`EndpointConfig`](config::EndpointConfig). A leader
+//! broadcasts each [`Round`], and every member polls for [`Event`]s. Around a view change, freeze and reopen the
+//! [`Gate`](endpoint::Gate).
 //!
 //! # Examples
 //!
@@ -12,7 +25,7 @@
 //! use std::time::Duration;
 //! use electrode::config::EndpointConfig;
 //! use electrode::types::{OpNumber, ReplicaId, View};
-//! use electrode::{Endpoint, Event, Patience, Round};
+//! use electrode::{Endpoint, Event, Round, WakePolicy};
 //!
 //! # fn main() -> electrode::Result<()> {
 //! let members = (1..=3).map(|host| ([10, 0, 0, host], 7000).into()).collect();
@@ -22,7 +35,7 @@
 //! let op = OpNumber(1);
 //! endpoint.elec_broadcast(&Round::majority(3, ReplicaId(0), op..=op, OpNumber(0)), b"hello")?;
 //! while endpoint.rounds_in_flight() > 0 {
-//!     endpoint.wait(Duration::from_millis(10), Patience::Eager)?;
+//!     endpoint.wait(Duration::from_millis(10), WakePolicy::Eager)?;
 //!     endpoint.elec_poll_message(64, &mut |event| {
 //!         if let Event::Quorum { last, .. } = event {
 //!             println!("a majority holds op {last}"); // followers receive `Event::Logged`
@@ -38,13 +51,10 @@
 //! own virtual hosts: `cargo run -p electrode --features fabric --example log`. In the repository,
 //! `docs/protocol.md` lists the requirements that your protocol must meet.
 //!
-//! # API overview
+//! # Other modules
 //!
-//! - [`Endpoint`] is the main handle, and `AsyncEndpoint` (feature `tokio`) its async wrapper. A leader
-//!   broadcasts a [`Round`], and polling delivers each [`Event`]. The [`Gate`](endpoint::Gate) freezes, drains
-//!   and reopens the fast path around a view change.
-//! - [`transport`] adds retransmission, fragmentation and incarnations. Start there to adapt a consensus library.
-//! - [`config`] configures an endpoint. [`types`] defines views, op numbers and replica IDs.
+//! - [`types`] defines views, op numbers and replica IDs. [`flow`] has loss recovery and congestion control.
+//! - [`pinned_log`] recovers the kernel log after a process crash.
 //! - [`probe`] reports what this host supports and which backend `auto` would choose. [`inspect`] lists the
 //!   attached programs. The `elecctl` tool shows both.
 //! - [`privileges`] lists the required capabilities and drops them. [`auth`] authenticates packets.
@@ -100,7 +110,6 @@
 //!   authenticate members, and [`config::EndpointConfig::client_keys`] clients. Keys can also [encrypt](auth#encryption).
 //! - The library does not elect leaders. An [`Endpoint`] does not retransmit: use [`transport`], or let [`flow`] tell you when to.
 
-// In the order of the front page, which docs.rs keeps.
 pub mod config;
 pub mod endpoint;
 pub mod transport;
