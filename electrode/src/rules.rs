@@ -6,7 +6,7 @@
 //! 2. [`admit_gate`] (F2, L2)
 //! 3. [`admit_view`] (F3)
 //! 4. [`admit_leader`] (F4) for Prepare and Commit, [`admit_voter`] (L2) for PrepareOk
-//! 5. [`append_decision`] (F5, F6, F8), or [`merge_max`] and [`vote_decision`] (L2, L3)
+//! 5. [`position`], [`room`] and [`duplicate`] (F5, F6, F8), or [`merge_max`] and [`vote_decision`] (L2, L3)
 //!
 //! `Err` holds the verdict of a rejected packet.
 

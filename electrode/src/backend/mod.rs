@@ -43,7 +43,7 @@ pub struct Opening {
     /// Whether more than the tail has changed, so that the configuration and rounds must be reset.
     pub fresh: bool,
     /// The leader's progress so far.
-    pub heard: LeaderProgress,
+    pub progress: LeaderProgress,
 }
 
 /// The highest numbers received from a view's leader. Only a packet that exceeds them counts as a heartbeat (U9).
@@ -255,12 +255,6 @@ pub trait FastPath: Send {
     /// Returns whether frames of other VLANs could be accepted, because the NIC strips their tags before XDP runs.
     fn accepts_foreign_vlans(&self) -> bool {
         false
-    }
-
-    /// Never called. Kept for implementations written against earlier releases.
-    #[cfg(feature = "simulation")]
-    fn leave_xdp(&mut self, _find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
-        None
     }
 
     /// Returns the kernel read cache, if it is enabled (L14).

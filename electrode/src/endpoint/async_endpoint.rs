@@ -23,7 +23,7 @@ use crate::sys::Poller;
 ///
 /// use electrode::config::EndpointConfig;
 /// use electrode::types::{OpNumber, ReplicaId, View};
-/// use electrode::{AsyncEndpoint, Endpoint, Event, Patience};
+/// use electrode::{AsyncEndpoint, Endpoint, Event, WakePolicy};
 /// use tokio::time::timeout;
 ///
 /// async fn follow() -> electrode::Result<()> {
@@ -33,7 +33,7 @@ use crate::sys::Poller;
 ///     endpoint.gate().follow(View(0), ReplicaId(0), OpNumber(0))?;
 ///     loop {
 ///         // Wake periodically, even without events, to detect a failed leader.
-///         if let Ok(woken) = timeout(Duration::from_millis(100), endpoint.wait(Patience::Eager)).await {
+///         if let Ok(woken) = timeout(Duration::from_millis(100), endpoint.wait(WakePolicy::Eager)).await {
 ///             woken?;
 ///         }
 ///         endpoint.elec_poll_message(64, &mut |event| {

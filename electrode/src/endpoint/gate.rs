@@ -1,6 +1,6 @@
 //! The gate: freeze, drain, open (U1, U2, U6).
 
-use super::{Endpoint, Event};
+use super::{Endpoint, Event, Leader};
 use crate::backend::Opening;
 use crate::error::{Error, Result};
 use crate::types::{Epoch, OpNumber, ReplicaId, View};
@@ -136,7 +136,7 @@ impl Gate<'_> {
             endpoint.gate.epoch != Epoch(0) && (endpoint.gate.view, endpoint.gate.leader) == (view, leader);
         endpoint.receiver.restart(same_view, leader, last_op);
         (endpoint.gate.state, endpoint.gate.view, endpoint.gate.leader) = (state, view, leader);
-        endpoint.leader.restart(endpoint.next_epoch());
+        endpoint.leader = Leader::new(endpoint.next_epoch());
         if let Err(e) = endpoint.reopen(true) {
             endpoint.gate.state = GateState::Frozen;
             return Err(e);
@@ -161,7 +161,7 @@ impl Endpoint {
             leader: self.gate.leader,
             tail: self.last_op(),
             fresh,
-            heard: self.receiver.leader_progress(),
+            progress: self.receiver.leader_progress(),
         })?;
         self.publish_durable();
         Ok(())

@@ -68,6 +68,22 @@ impl Round {
     }
 }
 
+/// The part of a [`FastPath`] that a recount reads.
+pub(crate) trait KernelAcks {
+    fn acked(&self, epoch: Epoch, peer: ReplicaId) -> OpNumber;
+    fn votes(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet;
+}
+
+impl<P: FastPath + ?Sized> KernelAcks for P {
+    fn acked(&self, epoch: Epoch, peer: ReplicaId) -> OpNumber {
+        FastPath::acked(self, epoch, peer)
+    }
+
+    fn votes(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet {
+        FastPath::votes(self, epoch, op)
+    }
+}
+
 struct InFlight {
     round: Round,
     /// Votes that arrived in user space.
@@ -95,8 +111,8 @@ pub(crate) struct Leader {
 }
 
 impl Leader {
-    pub fn restart(&mut self, epoch: Epoch) {
-        *self = Self { epoch, ..Self::default() };
+    pub fn new(epoch: Epoch) -> Self {
+        Self { epoch, ..Self::default() }
     }
 
     /// Returns the reason if `round` cannot begin now.
@@ -158,7 +174,7 @@ impl Leader {
     }
 
     /// Returns a peer's match index in this epoch, from the acks seen by the kernel and by user space.
-    pub fn acked(&self, path: &dyn FastPath, peer: ReplicaId) -> OpNumber {
+    pub fn acked(&self, path: &(impl KernelAcks + ?Sized), peer: ReplicaId) -> OpNumber {
         self.acked[peer.index()].max(path.acked(self.epoch, peer))
     }
 
@@ -169,7 +185,7 @@ impl Leader {
     /// Recounts the acks, and passes each completed round to `done` (L4).
     pub fn recount(
         &mut self,
-        path: &dyn FastPath,
+        path: &(impl KernelAcks + ?Sized),
         members: usize,
         bugs: Plants,
         mut done: impl FnMut(Completed),
@@ -213,7 +229,7 @@ impl Leader {
     }
 
     /// Returns whether a recount would complete a round.
-    pub fn would_complete(&self, path: &dyn FastPath) -> bool {
+    pub fn would_complete(&self, path: &(impl KernelAcks + ?Sized)) -> bool {
         let complete = |in_flight: &InFlight| {
             let round = &in_flight.round;
             let votes = if round.independent {
@@ -245,16 +261,8 @@ mod tests {
     use crate::wire::{Batch, Origin};
 
     fn round(op: u64, threshold: u32, independent: bool) -> Round {
-        Round {
-            first: OpNumber(op),
-            last: OpNumber(op),
-            commit: OpNumber(0),
-            tag: if independent { op } else { 0 },
-            targets: ReplicaSet::all(5),
-            voters: ReplicaSet::all(5).without(ReplicaId(0)),
-            threshold,
-            independent,
-        }
+        let base = Round::majority(5, ReplicaId(0), OpNumber(op)..=OpNumber(op), OpNumber(0));
+        Round { tag: if independent { op } else { 0 }, threshold, independent, ..base }
     }
 
     fn ack(op: u64, tag: u64, from: u8) -> Header {
@@ -277,8 +285,7 @@ mod tests {
 
     #[test]
     fn cumulative_rounds_complete_in_order_despite_lost_acks() {
-        let mut leader = Leader::default();
-        leader.restart(Epoch(1));
+        let mut leader = Leader::new(Epoch(1));
         (1..=3).for_each(|op| leader.begin(round(op, 2, false)));
         leader.on_ack(ReplicaId(1), &ack(3, 0, 1));
         assert!(completed(&mut leader).is_empty());
@@ -297,8 +304,7 @@ mod tests {
                 assert_eq!(round.voters.with(me), ReplicaSet::all(members));
                 assert_eq!((round.targets, round.voters.contains(me)), (round.voters, false));
                 for lost in 0..members {
-                    let mut leader = Leader::default();
-                    leader.restart(Epoch(1));
+                    let mut leader = Leader::new(Epoch(1));
                     leader.begin(round);
                     round.voters.iter().skip(lost).for_each(|peer| leader.on_ack(peer, &ack(1, 0, peer.0)));
                     let complete = 2 * (members - lost) > members;
@@ -310,8 +316,7 @@ mod tests {
 
     #[test]
     fn duplicate_ack_counts_once() {
-        let mut leader = Leader::default();
-        leader.restart(Epoch(1));
+        let mut leader = Leader::new(Epoch(1));
         leader.begin(round(1, 2, false));
         leader.on_ack(ReplicaId(1), &ack(1, 0, 1));
         leader.on_ack(ReplicaId(1), &ack(1, 0, 1));
@@ -320,8 +325,7 @@ mod tests {
 
     #[test]
     fn independent_rounds_complete_by_their_own_acks() {
-        let mut leader = Leader::default();
-        leader.restart(Epoch(1));
+        let mut leader = Leader::new(Epoch(1));
         (1..=2).for_each(|op| leader.begin(round(op, 1, true)));
         leader.on_ack(ReplicaId(1), &ack(2, 2, 1));
         assert_eq!(completed(&mut leader), [2], "an ack of round 2 says nothing about round 1");
@@ -333,8 +337,7 @@ mod tests {
 
     #[test]
     fn window_bounds_rounds_in_flight() {
-        let mut leader = Leader::default();
-        leader.restart(Epoch(1));
+        let mut leader = Leader::new(Epoch(1));
         leader.begin(round(1, 1, false));
         assert_eq!(leader.reject_reason(&round(16, 1, false), 16), None);
         assert!(leader.reject_reason(&round(17, 1, false), 16).unwrap().contains("window"));
@@ -344,8 +347,7 @@ mod tests {
 
     #[test]
     fn independent_rounds_share_no_slot() {
-        let mut leader = Leader::default();
-        leader.restart(Epoch(1));
+        let mut leader = Leader::new(Epoch(1));
         leader.begin(round(21, 1, true));
         assert!(leader.reject_reason(&round(5, 1, true), 16).unwrap().contains("window"));
         assert_eq!(leader.reject_reason(&round(6, 1, true), 16), None);
@@ -353,8 +355,7 @@ mod tests {
 
     #[test]
     fn ack_for_unsent_op_is_ignored() {
-        let mut leader = Leader::default();
-        leader.restart(Epoch(1));
+        let mut leader = Leader::new(Epoch(1));
         leader.begin(round(1, 1, false));
         leader.on_ack(ReplicaId(1), &ack(1 << 40, 0, 1));
         assert!(completed(&mut leader).is_empty());

@@ -189,13 +189,13 @@ pub struct Plants {
 ///
 /// ```no_run
 /// use electrode::types::{OpNumber, ReplicaId, View};
-/// use electrode::{Endpoint, Event, Patience, config::EndpointConfig};
+/// use electrode::{Endpoint, Event, WakePolicy, config::EndpointConfig};
 ///
 /// let members = (1..=3).map(|host| ([10, 0, 0, host], 7000).into()).collect();
 /// let mut endpoint = Endpoint::open(EndpointConfig::new(members, ReplicaId(1)))?;
 /// endpoint.gate().follow(View(0), ReplicaId(0), OpNumber(0))?;
-/// while endpoint.held() == OpNumber(0) {
-///     endpoint.wait(std::time::Duration::from_millis(10), Patience::Eager)?;
+/// while endpoint.last_op() == OpNumber(0) {
+///     endpoint.wait(std::time::Duration::from_millis(10), WakePolicy::Eager)?;
 ///     endpoint.elec_poll_message(64, &mut |event| {
 ///         if let Event::Logged { first, payload, .. } = event {
 ///             println!("op {first}: {payload:?}");

@@ -14,9 +14,9 @@ const BUCKETS: usize = 4096;
 #[doc(alias = "CacheKey")]
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct Validity {
-    /// The cache key, as passed to [`Answers::invalidate`].
+    /// The cache key, as passed to [`ReadCache::invalidate`].
     pub on: u64,
-    /// The expiry time, if any, on the clock of [`Answers::expire`].
+    /// The expiry time, if any, on the clock of [`ReadCache::expire`].
     pub until: Option<u64>,
 }
 

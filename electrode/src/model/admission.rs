@@ -83,16 +83,14 @@ impl Run {
         let config = &kernel.config;
         if !kernel.plants.source_unchecked {
             let leader = ReplicaId(u8::try_from(config.leader).unwrap_or(u8::MAX));
-            let expected =
-                |id: ReplicaId| u32::try_from(kernel.control.incarnation[id.index()]).unwrap_or_default();
+            let expected = |id| kernel.incarnation(id);
             rules::admit_leader(leader, &config.members, expected, self.header(), self.datagram().from)?;
         }
         self.verify(kernel)
     }
 
     pub(super) fn admit_voter(&mut self, kernel: &Kernel) -> Next {
-        let expected =
-            |id: ReplicaId| u32::try_from(kernel.control.incarnation[id.index()]).unwrap_or_default();
+        let expected = |id| kernel.incarnation(id);
         if !kernel.plants.source_unchecked {
             let members = &kernel.config.members;
             let from = self.datagram().from;
@@ -104,8 +102,7 @@ impl Run {
     }
 
     pub(super) fn admit_peer(&mut self, kernel: &Kernel) -> Next {
-        let expected =
-            |id: ReplicaId| u32::try_from(kernel.control.incarnation[id.index()]).unwrap_or_default();
+        let expected = |id| kernel.incarnation(id);
         let (me, members) = (kernel.params.me, &kernel.config.members);
         rules::admit_peer(me, members, expected, self.header(), self.datagram().from)?;
         self.verify(kernel)

@@ -26,7 +26,7 @@ pub use params::{Config, Control, Params, Round, Slot};
 use crate::abi::Verdict;
 use crate::auth::Key;
 use crate::read_cache::CacheEntry;
-use crate::types::{Epoch, OpNumber};
+use crate::types::{Epoch, OpNumber, ReplicaId};
 use crate::words::GateWord;
 
 /// What the hook does with a frame.
@@ -169,6 +169,10 @@ impl Kernel {
     pub fn round_mut(&mut self, last: OpNumber) -> &mut Round {
         let index = self.round_index(last);
         &mut self.rounds[index]
+    }
+
+    fn incarnation(&self, member: ReplicaId) -> u32 {
+        u32::try_from(self.control.incarnation[member.index()]).unwrap_or_default()
     }
 
     fn slot_index(&self, first: OpNumber) -> usize {

@@ -4,7 +4,7 @@
 //! is read, so a response was current at a time when no other leader existed.
 
 use super::frame::Checksum;
-use super::ingress::{Next, Pc as Way, Run};
+use super::ingress::{self, Next, Run};
 use super::{Control, Kernel};
 use crate::abi::{self, Header, Verdict};
 use crate::read_cache::{
@@ -41,14 +41,14 @@ impl Run {
         let is_query = kernel.params.answers > 0
             && header.sender == abi::SENDER_CLIENT
             && lengths.contains(&payload.len());
-        if is_query { Ok(Way::Lookup(Pc::LoadGate)) } else { Err(Verdict::PassMessage) }
+        if is_query { Ok(ingress::Pc::Lookup(Pc::LoadGate)) } else { Err(Verdict::PassMessage) }
     }
 
-    pub(super) fn step_lookup(&mut self, at: Pc, kernel: &mut Kernel) -> Next {
+    pub(super) fn step_lookup(&mut self, pc: Pc, kernel: &mut Kernel) -> Next {
         let pass = Err(Verdict::PassMessage);
         let Control { virtual_now_ns: now, answer_until_ns, .. } = kernel.control;
         let seed = kernel.params.answer_seed;
-        let next = match at {
+        let next = match pc {
             Pc::LoadGate => {
                 self.gate = kernel.gate();
                 match self.gate.state {
@@ -65,12 +65,12 @@ impl Run {
                 }
                 Pc::ReadSlot { offset: QUERY_HEADER_BYTES, second: false }
             }
-            Pc::ReadSlot { offset: at, second } => {
+            Pc::ReadSlot { offset, second } => {
                 let responses = self.response.take();
                 let (_, payload) = self.packet();
                 let is_leader = self.gate.state == GateState::Lead;
                 let batch = ReadBatch::of(payload).filter(|_| is_leader);
-                let current = batch.map_or(Some((payload, None)), |batch| batch.query_at(at));
+                let current = batch.map_or(Some((payload, None)), |batch| batch.query_at(offset));
                 let Some((message, next)) = current else { return pass };
                 let query = if is_leader { Query::of(message) } else { Query::of_write(message) };
                 let Some(query) = query else { return pass };
@@ -79,7 +79,7 @@ impl Run {
                     kernel.answers[slot as usize].as_ref().and_then(|entry| entry.respond_to(message));
                 let (response, pc) = match (response, batch) {
                     (None, _) if second => return pass,
-                    (None, _) => (responses, Pc::ReadSlot { offset: at, second: true }),
+                    (None, _) => (responses, Pc::ReadSlot { offset, second: true }),
                     (Some(response), None) => (Some(response), Pc::MarkUsed { slot, next }),
                     (Some(response), Some(batch)) => {
                         match batch.append_response(responses.unwrap_or_default(), &response) {
@@ -93,20 +93,20 @@ impl Run {
             }
             Pc::MarkUsed { slot, next } => {
                 kernel.answers_used[slot as usize] = true;
-                let Some(at) = next else {
+                let Some(offset) = next else {
                     kernel.control.answered = 1;
                     return Err(Verdict::TxAnswer);
                 };
-                Pc::ReadSlot { offset: at, second: false }
+                Pc::ReadSlot { offset, second: false }
             }
             Pc::LoadDeadline => return pass,
         };
-        Ok(Way::Lookup(next))
+        Ok(ingress::Pc::Lookup(next))
     }
 
     /// Builds the response frame.
     pub(super) fn response_frame(&self, kernel: &Kernel) -> Vec<u8> {
-        let response = self.response.as_deref().expect("found before");
+        let response = self.response.as_deref().expect("the lookup had a hit");
         let params = &kernel.params;
         let view =
             u64::from_le_bytes(*response[8..RESPONSE_HEADER_BYTES].first_chunk().expect("eight bytes"));

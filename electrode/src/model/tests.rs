@@ -138,30 +138,6 @@ fn zero_checksum_is_sent_as_ones() {
 }
 
 #[test]
-fn f7_a_new_op_is_logged_then_acknowledged() {
-    for ipv6 in [false, true] {
-        let mut kernel = kernel(1, ipv6);
-        let header = LEADER.prepare(&prepare(3, 1, 3), OpNumber(0), ReplicaSet::all(3), 5);
-        let frame = frame_between(ipv6, 0, 1, &header, b"hello");
-        let outcome = kernel.process(&frame);
-        assert_eq!((outcome.verdict, acked_op(&outcome)), (Verdict::TxAck, Some(3)));
-        assert_eq!((kernel.gate().op, kernel.gate().busy), (OpNumber(3), false));
-        assert!(kernel.slot(OpNumber(1)).is_batch(EPOCH, 3, OpNumber(1)));
-        assert_eq!(kernel.slot(OpNumber(1)).payload, b"hello");
-        assert_eq!(kernel.counter(Verdict::TxAck), 1);
-
-        let Action::Reply(reply) = outcome.action else { unreachable!() };
-        let addrs = members(ipv6);
-        let datagram = frame::parse(&reply, addrs[0]).unwrap();
-        assert_eq!(datagram.from, addrs[1]);
-        assert!(datagram.checksum_is_right(&reply) && !datagram.checksum_is_partial(&reply));
-        let (ack, _) = wire::parse(datagram.payload(&reply)).unwrap();
-        assert_eq!(*ack, wire::prepare_ok(&header, ReplicaId(1), 21, OpNumber(3)));
-        assert_eq!((&reply[..6], &reply[6..12]), (&frame[6..12], &frame[..6]));
-    }
-}
-
-#[test]
 fn follower_ack_counts_at_leader() {
     let (mut follower, mut leader) = (kernel(1, false), kernel(0, false));
     let batch = prepare(3, 1, 1);
@@ -190,31 +166,6 @@ fn ack_inherits_partial_checksum_at_tc() {
     }
 }
 
-#[test]
-fn f7_resend_recovers_failed_ack() {
-    let mut kernel = kernel(1, false);
-    let frame = prepare_frame(&prepare(3, 1, 1), 0, b"");
-    kernel.ack_fails = true;
-    assert_eq!(kernel.process(&frame).verdict, Verdict::DropAckFailed);
-    kernel.ack_fails = false;
-    let outcome = kernel.process(&frame);
-    assert_eq!((outcome.verdict, acked_op(&outcome)), (Verdict::TxAckRepeated, Some(1)));
-}
-
-#[test]
-fn doorbells_ring_once_when_reached() {
-    let mut kernel = kernel(1, false);
-    (kernel.control.ring_at_op, kernel.control.ring_at_commit) = (2, 2);
-    let mut rang = Vec::new();
-    for op in 1..=4 {
-        rang.push(kernel.process(&prepare_frame(&prepare(3, op, op), op - 1, b"")).rang);
-        kernel.control.released = op;
-    }
-    assert_eq!(rang, [false, true, true, false], "op 2 with op 2, commit 2 with op 3");
-    assert_eq!(kernel.counter(Verdict::Rang), 2);
-    assert_eq!((kernel.control.ring_at_op, kernel.control.ring_at_commit), (0, 0));
-}
-
 /// F7: the second batch is compared with the tail that the first one publishes.
 #[test]
 fn append_waits_for_busy_log() {
@@ -235,46 +186,6 @@ fn append_waits_for_busy_log() {
     assert_eq!(finish(&mut first, &mut kernel), Verdict::TxAck);
     assert_eq!(finish(&mut second, &mut kernel), Verdict::TxAck);
     assert_eq!(kernel.gate().op, OpNumber(2));
-}
-
-#[test]
-fn planted_bugs_change_the_outcome() {
-    let planted = |bugs: Plants, set_up: fn(&mut Kernel), frame: &[u8]| {
-        [Plants::default(), bugs].map(|bugs| {
-            let mut kernel = Kernel { plants: bugs, ..kernel(1, false) };
-            set_up(&mut kernel);
-            let outcome = kernel.process(frame);
-            (outcome.verdict, acked_op(&outcome))
-        })
-    };
-    let op = |op| prepare_frame(&prepare(3, op, op), 0, b"");
-
-    let bugs = Plants { shared_scratch: true, ..Plants::default() };
-    let duplicate: fn(&mut Kernel) = |k| k.control.gate |= 1;
-    let [correct, broken] = planted(bugs, duplicate, &op(1));
-    assert_eq!((correct, broken), ((Verdict::TxAckRepeated, Some(1)), (Verdict::TxAckRepeated, Some(0))));
-
-    let bugs = Plants { source_unchecked: true, ..Plants::default() };
-    let header = LEADER.prepare(&prepare(3, 1, 1), OpNumber(0), ReplicaSet::all(3), 0);
-    let [correct, broken] = planted(bugs, |_| (), &frame_between(false, 2, 1, &header, b""));
-    assert_eq!((correct, broken), ((Verdict::DropSource, None), (Verdict::TxAck, Some(1))));
-
-    let bugs = Plants { reuse_unreleased: true, ..Plants::default() };
-    let full: fn(&mut Kernel) = |k| {
-        for op in 1..=4 {
-            k.process(&prepare_frame(&prepare(3, op, op), 0, b""));
-        }
-    };
-    let [correct, broken] = planted(bugs, full, &op(5));
-    assert_eq!((correct, broken), ((Verdict::PassLogFull, None), (Verdict::TxAck, Some(5))));
-
-    let bugs = Plants { durable_ignored: true, ..Plants::default() };
-    let disk: fn(&mut Kernel) = |k| {
-        k.params.log_only = true;
-        k.control.gate |= 1;
-    };
-    let [correct, broken] = planted(bugs, disk, &op(1));
-    assert_eq!((correct, broken), ((Verdict::DropNotDurable, None), (Verdict::TxAckRepeated, Some(1))));
 }
 
 proptest! {

@@ -1,13 +1,13 @@
 //! Tests of wake-ups and cancellation in `AsyncEndpoint`.
 
 use std::future::Future;
-use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use electrode::config::EndpointConfig;
 use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::{AsyncEndpoint, Endpoint, Event, Round, WakePolicy};
 use tokio::time::timeout;
+
+use crate::loopback_group;
 
 const DEADLINE: Duration = Duration::from_secs(30);
 /// How long a wait must last to count as sleeping.
@@ -27,15 +27,6 @@ fn run(test: impl Future<Output = ()> + Send + 'static) {
     }
 }
 
-/// `n` members on loopback, on ports that were free a moment ago.
-fn open(n: usize) -> Vec<Endpoint> {
-    let sockets: Vec<_> = (0..n).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
-    let members: Vec<SocketAddr> = sockets.iter().map(|s| s.local_addr().unwrap()).collect();
-    drop(sockets);
-    let open = |i| Endpoint::open(EndpointConfig::new(members.clone(), ReplicaId(i as u8))).unwrap();
-    (0..n).map(open).collect()
-}
-
 fn messages(endpoint: &mut Endpoint) -> usize {
     let mut messages = 0;
     let count = &mut |event: Event<'_>| messages += usize::from(matches!(event, Event::Message { .. }));
@@ -47,9 +38,9 @@ fn messages(endpoint: &mut Endpoint) -> usize {
 fn async_members_replicate_a_log() {
     const OPS: u64 = 200;
     run(async {
-        let mut endpoints = open(3);
+        let [leader, others @ ..] = loopback_group::<3>(|_| ());
         let mut followers = vec![];
-        for mut endpoint in endpoints.drain(1..) {
+        for mut endpoint in others {
             endpoint.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
             let mut follower = AsyncEndpoint::new(endpoint).unwrap();
             followers.push(tokio::spawn(async move {
@@ -59,7 +50,7 @@ fn async_members_replicate_a_log() {
                 }
             }));
         }
-        let mut leader = AsyncEndpoint::new(endpoints.remove(0)).unwrap();
+        let mut leader = AsyncEndpoint::new(leader).unwrap();
         leader.gate().lead(View(0), OpNumber(0)).unwrap();
         for op in (1..=OPS).map(OpNumber) {
             let round = Round::majority(3, ReplicaId(0), op..=op, OpNumber(op.0 - 1));
@@ -78,9 +69,8 @@ fn async_members_replicate_a_log() {
 #[test]
 fn wait_returns_only_while_events_are_pending() {
     run(async {
-        let mut endpoints = open(2);
-        let mut sleeper = AsyncEndpoint::new(endpoints.remove(0)).unwrap();
-        let mut sender = endpoints.remove(0);
+        let [sleeper, mut sender] = loopback_group(|_| ());
+        let mut sleeper = AsyncEndpoint::new(sleeper).unwrap();
         for _ in 0..3 {
             assert!(timeout(IDLE_TIME, sleeper.wait(WakePolicy::Eager)).await.is_err(), "spurious wake-up");
             sender.send_to_member(ReplicaId(0), b"hello").unwrap();

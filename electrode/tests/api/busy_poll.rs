@@ -1,25 +1,15 @@
 //! Tests of when an endpoint busy-polls. This depends on the number of events in all polls since its last wait.
 
-use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use electrode::config::{Backend, EndpointConfig, UdpSend};
+use electrode::config::{Backend, UdpSend};
 use electrode::types::ReplicaId;
 use electrode::{Endpoint, WakePolicy};
 
 const SHORT: Duration = Duration::from_millis(1);
 
 fn on_loopback(send: UdpSend) -> [Endpoint; 2] {
-    let members: Vec<SocketAddr> = {
-        let free = [0; 2].map(|_| UdpSocket::bind("127.0.0.1:0").unwrap());
-        free.iter().map(|socket| socket.local_addr().unwrap()).collect()
-    };
-    [0, 1].map(|me| {
-        let mut config = EndpointConfig::new(members.clone(), ReplicaId(me));
-        config.backend = Backend::Udp(send);
-        config.busy_poll = SHORT;
-        Endpoint::open(config).unwrap()
-    })
+    crate::loopback_group(|config| (config.backend, config.busy_poll) = (Backend::Udp(send), SHORT))
 }
 
 /// Returns the number of system calls in a wait that follows `datagrams` messages and an empty poll.

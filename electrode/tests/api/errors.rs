@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 use electrode::config::{Acks, Backend, EndpointConfig, UdpSend};
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::wire::{self, Batch, Origin};
-use electrode::{Endpoint, Error, Event, Round};
+use electrode::{Endpoint, Error, Event};
 use zerocopy::IntoBytes;
+
+use crate::round;
 
 const DEADLINE: Duration = Duration::from_secs(30);
 const UDP: Backend = Backend::Udp(UdpSend::Mmsg);
@@ -98,19 +100,6 @@ fn oversized_message_is_rejected_before_sending() {
     endpoint.elec_broadcast(&round(1, 1), &too_large[..100]).unwrap();
     endpoint.flush().unwrap();
     assert_eq!(peer.recv(&mut [0; 2048]).unwrap(), electrode::abi::HEADER_BYTES + 100);
-}
-
-fn round(first: u64, last: u64) -> Round {
-    Round {
-        first: OpNumber(first),
-        last: OpNumber(last),
-        commit: OpNumber(0),
-        tag: 0,
-        targets: ReplicaSet::all(2),
-        voters: ReplicaSet::EMPTY.with(ReplicaId(1)),
-        threshold: 1,
-        independent: false,
-    }
 }
 
 #[test]

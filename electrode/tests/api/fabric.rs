@@ -40,15 +40,9 @@ fn check_full_mesh(family: Family) {
 }
 
 #[test]
-fn hosts_reach_each_other_over_ipv4() {
-    if privileged("hosts_reach_each_other_over_ipv4") {
+fn hosts_reach_each_other() {
+    if privileged("hosts_reach_each_other") {
         check_full_mesh(Family::V4);
-    }
-}
-
-#[test]
-fn hosts_reach_each_other_over_ipv6() {
-    if privileged("hosts_reach_each_other_over_ipv6") {
         check_full_mesh(Family::V6);
     }
 }
@@ -134,15 +128,9 @@ fn check_multicast(family: Family, group: IpAddr) {
 }
 
 #[test]
-fn multicast_works_over_ipv4() {
-    if privileged("multicast_leaves_over_ipv4") {
-        check_multicast(Family::V4, Ipv4Addr::new(239, 76, 0, 1).into());
-    }
-}
-
-#[test]
-fn multicast_works_over_ipv6() {
+fn multicast_needs_no_peer() {
     if privileged("multicast_leaves_over_ipv6") {
+        check_multicast(Family::V4, Ipv4Addr::new(239, 76, 0, 1).into());
         // Organization-local and link-local scope.
         for scope in [0xff18, 0xff12] {
             let group = Ipv6Addr::new(scope, 0, 0, 0, 0, 0, 0x76, 1);

@@ -1,47 +1,23 @@
 //! Tests recovery from an overflow of a follower's socket buffer.
 
-use std::net::{SocketAddr, UdpSocket};
+use electrode::Event;
+use electrode::types::{OpNumber, ReplicaId, View};
 
-use electrode::config::{Backend, EndpointConfig, UdpSend};
-use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
-use electrode::{Endpoint, Event, Round};
+use crate::{loopback_group, round};
 
 /// Enough datagrams to overflow the largest socket buffer that an endpoint requests.
 const OPS: u64 = 40_000;
 /// Small enough to fit in the buffer.
 const RESEND_BATCH: u64 = 1_000;
 
-fn round(op: u64) -> Round {
-    let peer = ReplicaSet::EMPTY.with(ReplicaId(1));
-    Round {
-        first: OpNumber(op),
-        last: OpNumber(op),
-        commit: OpNumber(0),
-        tag: 0,
-        targets: peer,
-        voters: peer,
-        threshold: 1,
-        independent: false,
-    }
-}
-
 #[test]
 fn resend_recovers_from_socket_overflow() {
-    let members: Vec<SocketAddr> = {
-        let free = [0; 2].map(|_| UdpSocket::bind("127.0.0.1:0").unwrap());
-        free.iter().map(|socket| socket.local_addr().unwrap()).collect()
-    };
-    let [mut leader, mut follower] = [0, 1].map(|me| {
-        let mut config = EndpointConfig::new(members.clone(), ReplicaId(me));
-        config.backend = Backend::Udp(UdpSend::Mmsg);
-        config.quorum_window = 1 << 17;
-        Endpoint::open(config).unwrap()
-    });
+    let [mut leader, mut follower] = loopback_group(|config| config.quorum_window = 1 << 17);
     leader.gate().lead(View(0), OpNumber(0)).unwrap();
     follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
 
     for op in 1..=OPS {
-        leader.elec_broadcast(&round(op), &op.to_le_bytes()).unwrap();
+        leader.elec_broadcast(&round(op, op), &op.to_le_bytes()).unwrap();
         if op % 64 == 0 {
             leader.flush().unwrap();
         }
@@ -77,7 +53,7 @@ fn resend_recovers_from_socket_overflow() {
         }
         overflowed |= logged < OPS;
         for op in logged + 1..=OPS.min(logged + RESEND_BATCH) {
-            leader.resend(&round(op), round(op).targets, &op.to_le_bytes()).unwrap();
+            leader.resend(&round(op, op), round(op, op).targets, &op.to_le_bytes()).unwrap();
         }
     }
     assert!(overflowed, "the buffer never overflowed");

@@ -19,3 +19,26 @@ mod old_paths;
 #[cfg(feature = "fabric")]
 mod quorum_example;
 mod removed;
+
+use std::net::UdpSocket;
+
+use electrode::config::{Backend, EndpointConfig, UdpSend};
+use electrode::types::{OpNumber, ReplicaId};
+use electrode::{Endpoint, Round};
+
+/// Opens a group with the UDP backend on free loopback ports.
+fn loopback_group<const N: usize>(configure: impl Fn(&mut EndpointConfig)) -> [Endpoint; N] {
+    let sockets = [(); N].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+    let members = sockets.map(|socket| socket.local_addr().unwrap());
+    std::array::from_fn(|me| {
+        let mut config = EndpointConfig::new(members.to_vec(), ReplicaId(me as u8));
+        config.backend = Backend::Udp(UdpSend::Mmsg);
+        configure(&mut config);
+        Endpoint::open(config).unwrap()
+    })
+}
+
+/// Returns a round of member 0 in a group of two.
+fn round(first: u64, last: u64) -> Round {
+    Round::majority(2, ReplicaId(0), OpNumber(first)..=OpNumber(last), OpNumber(0))
+}

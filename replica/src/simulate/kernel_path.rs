@@ -166,8 +166,8 @@ impl FastPath for SimKernel {
             kernel.control.released = opening.tail.0;
             kernel.control.commit = 0;
             kernel.control.durable = 0;
-            kernel.control.heard_op = words::tagged(opening.epoch, opening.heard.op);
-            kernel.control.heard_count = words::tagged(opening.epoch, OpNumber(opening.heard.count));
+            kernel.control.heard_op = words::tagged(opening.epoch, opening.progress.op);
+            kernel.control.heard_count = words::tagged(opening.epoch, OpNumber(opening.progress.count));
         });
         if opening.fresh {
             self.write_config(opening.view, opening.leader);

@@ -99,8 +99,9 @@ same_verdicts! {
 /// Words in a read cache entry, for the query and the response.
 pub(super) const CACHE_ENTRY_WORDS: usize =
     1 + (read_cache::QUERY_BYTES_MAX + read_cache::RESPONSE_BYTES_MAX) / 8;
-const _: () =
-    assert!(size_of::<c::elec_cache_entry>() == offset_of!(c::elec_cache_entry, words) + 8 * CACHE_ENTRY_WORDS);
+const _: () = assert!(
+    size_of::<c::elec_cache_entry>() == offset_of!(c::elec_cache_entry, words) + 8 * CACHE_ENTRY_WORDS
+);
 
 pub(super) const SLOT_HEADER_BYTES: usize = size_of::<c::elec_slot_hdr>();
 const _: () = assert!(SLOT_HEADER_BYTES == abi::SLOT_HEADER_BYTES);

@@ -190,17 +190,14 @@ impl Ebpf {
                 now_ns,
             )
         });
+        let doorbell_error = |e: libbpf_rs::Error| Error::Kernel {
+            what: "map the doorbell".into(),
+            reason: e.to_string(),
+            hint: "`elecctl doctor` shows what this kernel supports".into(),
+        };
         let mut doorbell = RingBufferBuilder::new();
-        doorbell.add(&maps.doorbell, |_| 0).map_err(|e| Error::Kernel {
-            what: "map the doorbell".into(),
-            reason: e.to_string(),
-            hint: "`elecctl doctor` shows what this kernel supports".into(),
-        })?;
-        let doorbell = doorbell.build().map_err(|e| Error::Kernel {
-            what: "map the doorbell".into(),
-            reason: e.to_string(),
-            hint: "`elecctl doctor` shows what this kernel supports".into(),
-        })?;
+        doorbell.add(&maps.doorbell, |_| 0).map_err(doorbell_error)?;
+        let doorbell = doorbell.build().map_err(doorbell_error)?;
 
         let mut ebpf = Self {
             hooks: None,

@@ -1,15 +1,14 @@
 //! Races three Prepares on two CPUs against freeze, drain, open and release (C2, C6, C8, F7).
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use super::memory::{LoomMemory, Payload};
 use super::program::{self, Prepare, PrepareOutcome};
 use super::{Explored, Plant, Results, assert_caught, assert_sound, explore};
 use crate::abi::Verdict;
-use crate::backend::{LeaderProgress, Opening, Wake, shared};
-use crate::types::{Epoch, OpNumber, ReplicaId, View};
+use crate::backend::{Wake, shared};
+use crate::types::{Epoch, OpNumber, View};
 use crate::words::{GateState, GateWord};
 
 const OLD: View = View(3);
@@ -67,29 +66,9 @@ impl Follower {
     }
 
     fn open(&mut self, view: View, keep: usize) {
-        let memory = &*self.memory;
-        let frozen = shared::gate(memory);
-        let wait = || {
-            loom::thread::yield_now();
-            true
-        };
-        let Ok(()) = shared::await_writers(memory, wait, || Ok::<_, Infallible>(()));
         self.log.truncate(keep);
-        let same = memory.bug == Plant::SameEpoch;
-        (self.view, self.epoch) = (view, if same { self.epoch } else { self.epoch.next() });
-        shared::open(
-            memory,
-            frozen,
-            &Opening {
-                state: GateState::Follow,
-                epoch: self.epoch,
-                view,
-                leader: ReplicaId(0),
-                tail: OpNumber(self.log.len() as u64),
-                fresh: true,
-                heard: LeaderProgress::default(),
-            },
-        );
+        self.view = view;
+        self.epoch = self.memory.open(GateState::Follow, view, self.last_op());
     }
 
     fn step(&mut self, step: Step) {
@@ -137,11 +116,8 @@ impl Follower {
     }
 }
 
-/// The verdicts that occurred in any execution.
-type Verdicts = Arc<Mutex<Vec<Verdict>>>;
-
 /// Runs one execution, in which each CPU processes its `packets` while user space follows `script`.
-fn run(bug: Plant, slots: usize, packets: [&'static [Prepare]; 2], script: &[Step], verdicts: &Verdicts) {
+fn run(bug: Plant, slots: usize, packets: [&'static [Prepare]; 2], script: &[Step]) -> Vec<Verdict> {
     let gate = GateWord { state: GateState::Follow, busy: false, epoch: FIRST, op: OpNumber(0) };
     let memory = Arc::new(LoomMemory::new(bug, gate, OLD, slots, 0));
     let results = Results::default();
@@ -150,7 +126,7 @@ fn run(bug: Plant, slots: usize, packets: [&'static [Prepare]; 2], script: &[Ste
         loom::thread::spawn(move || {
             for packet in packets {
                 let prepared = program::prepare(&memory, *packet);
-                results.lock().expect("nobody panicked").push(prepared);
+                results.lock().unwrap().push(prepared);
             }
         })
     });
@@ -159,14 +135,9 @@ fn run(bug: Plant, slots: usize, packets: [&'static [Prepare]; 2], script: &[Ste
     script.iter().for_each(|step| user.step(*step));
     cpus.into_iter().for_each(|cpu| cpu.join().expect("loom ends the execution first"));
     [Freeze, Drain].into_iter().for_each(|step| user.step(step));
-    let results = results.lock().expect("nobody panicked");
+    let results = results.lock().unwrap();
     user.check(&results);
-    let mut verdicts = verdicts.lock().expect("nobody panicked");
-    for program in results.iter() {
-        if !verdicts.contains(&program.verdict) {
-            verdicts.push(program.verdict);
-        }
-    }
+    results.iter().map(|outcome| outcome.verdict).collect()
 }
 
 struct Scenario {
@@ -183,14 +154,7 @@ struct Scenario {
 impl Scenario {
     fn explore(&self, bug: Plant) -> Result<Explored, String> {
         let (slots, packets, script) = (self.slots, self.packets, self.script.clone());
-        let verdicts = Verdicts::default();
-        let all = Arc::clone(&verdicts);
-        let explored = explore(self.preemptions, move || run(bug, slots, packets, &script, &all))?;
-        let verdicts = verdicts.lock().expect("nobody panicked");
-        for verdict in self.expected {
-            assert!(verdicts.contains(verdict), "{}: {verdict:?} never happened: {verdicts:?}", self.name);
-        }
-        Ok(explored)
+        explore(self.preemptions, self.expected, move || run(bug, slots, packets, &script))
     }
 
     #[track_caller]

@@ -1,14 +1,17 @@
 //! The shared memory, built from loom's atomics and cells.
 
+use std::convert::Infallible;
+
 use loom::cell::UnsafeCell;
 use loom::sync::atomic::{AtomicU64, Ordering, fence};
 
 use super::Plant;
 use crate::abi;
-use crate::backend::shared::{Log, Memory, Slot, Word, WordId};
-use crate::backend::{Logged, RoundSlot};
-use crate::types::{Epoch, OpNumber, ReplicaId, View};
-use crate::words::GateWord;
+use crate::backend::shared::{self, Log, Memory, Slot, Word, WordId};
+use crate::backend::{LeaderProgress, Logged, Opening, RoundSlot};
+use crate::endpoint::leader::KernelAcks;
+use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
+use crate::words::{GateState, GateWord};
 
 /// A payload, which holds the view and the number of its packet.
 pub(super) type Payload = [u8; 2];
@@ -148,12 +151,36 @@ impl LoomMemory {
         }
     }
 
+    /// Opens the frozen gate as the eBPF backend does, and returns the new epoch.
+    pub fn open(&self, state: GateState, view: View, tail: OpNumber) -> Epoch {
+        let frozen = shared::gate(self);
+        let wait = || {
+            loom::thread::yield_now();
+            true
+        };
+        let Ok(()) = shared::await_writers(self, wait, || Ok::<_, Infallible>(()));
+        let epoch = if self.bug == Plant::SameEpoch { frozen.epoch } else { frozen.epoch.next() };
+        let (leader, progress) = (ReplicaId(0), LeaderProgress::default());
+        shared::open(self, frozen, &Opening { state, epoch, view, leader, tail, fresh: true, progress });
+        epoch
+    }
+
     pub fn round(&self, op: OpNumber) -> &Round {
         &self.rounds[op.0 as usize & (self.rounds.len() - 1)]
     }
 
     pub fn log_slot(&self, first: OpNumber) -> &LogSlot {
         &self.slots[first.0 as usize & (self.slots.len() - 1)]
+    }
+}
+
+impl KernelAcks for LoomMemory {
+    fn acked(&self, epoch: Epoch, peer: ReplicaId) -> OpNumber {
+        shared::acked(self, epoch, peer)
+    }
+
+    fn votes(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet {
+        shared::votes(self, epoch, op)
     }
 }
 

@@ -10,10 +10,11 @@
 mod follower;
 mod leader;
 mod memory;
-mod path;
 mod program;
 mod read_cache;
 
+use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -62,21 +63,37 @@ struct Explored {
 }
 
 /// Calls `run` for every interleaving with at most `preemptions` preemptions. `Err` describes the first violation.
-fn explore(preemptions: Option<usize>, run: impl Fn() + Send + Sync + 'static) -> Result<Explored, String> {
+///
+/// Each `expected` outcome must occur in some execution, to show that the scenario covers it.
+fn explore<T: Ord + Debug + Send + 'static>(
+    preemptions: Option<usize>,
+    expected: &[T],
+    run: impl Fn() -> Vec<T> + Send + Sync + 'static,
+) -> Result<Explored, String> {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = preemptions;
     builder.max_branches = 10_000;
     let executions = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&executions);
+    let outcomes = Arc::new(Mutex::new(BTreeSet::new()));
+    let collector = Arc::clone(&outcomes);
     let checked = catch_unwind(AssertUnwindSafe(|| {
         builder.check(move || {
             counter.fetch_add(1, Ordering::Relaxed);
-            run();
+            let outcomes = run();
+            collector.lock().unwrap().extend(outcomes);
         });
     }));
     let executions = executions.load(Ordering::Relaxed);
     match checked {
-        Ok(()) => Ok(Explored { executions }),
+        Ok(()) => {
+            let seen = outcomes.lock().unwrap();
+            assert!(
+                expected.iter().all(|outcome| seen.contains(outcome)),
+                "expected {expected:?}, saw {seen:?}"
+            );
+            Ok(Explored { executions })
+        }
         Err(panic) => {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));

@@ -1,10 +1,8 @@
 //! Checks that a program never reads a torn read cache entry (L14).
 
-use std::sync::{Arc, Mutex};
-
 use loom::sync::atomic::{AtomicU64, Ordering, fence};
 
-use super::{Explored, Plant, Results, assert_caught, assert_sound, explore};
+use super::{Explored, Plant, assert_caught, assert_sound, explore};
 use crate::backend::shared::{self, Word};
 
 /// A seqlock version whose ordering the planted bug can weaken.
@@ -65,9 +63,7 @@ impl Entry {
 
 /// Explores one read that races with two writes.
 fn read_during_writes(bug: Plant) -> Result<Explored, String> {
-    let seen: Results<Option<[u64; 2]>> = Arc::default();
-    let results = Arc::clone(&seen);
-    let explored = explore(Some(3), move || {
+    explore(Some(3), &[None, Some([0, 0]), Some([1, 1]), Some([2, 2])], move || {
         let words = [AtomicU64::new(0), AtomicU64::new(0)];
         let entry = loom::sync::Arc::new(Entry { version: Version(AtomicU64::new(0), bug), words });
         let program = loom::sync::Arc::clone(&entry);
@@ -78,15 +74,8 @@ fn read_during_writes(bug: Plant) -> Result<Explored, String> {
         if let Some([first, second]) = value {
             assert_eq!(first, second, "L14: torn entry");
         }
-        Mutex::lock(&results).unwrap().push(value);
-    });
-    if explored.is_ok() {
-        let seen = seen.lock().unwrap();
-        for value in [None, Some([0, 0]), Some([1, 1]), Some([2, 2])] {
-            assert!(seen.contains(&value), "{value:?} was never read");
-        }
-    }
-    explored
+        vec![value]
+    })
 }
 
 #[test]

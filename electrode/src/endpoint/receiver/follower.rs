@@ -256,6 +256,8 @@ mod tests {
         f.on_prepare(&prepare(2, 2, 0), b"");
         f.on_prepare(&prepare(5, 5, 0), b"");
         assert_eq!(f.take_gap(), Some((OpNumber(0), OpNumber(1))));
+        f.on_prepare(&prepare(6, 6, 0), b"");
+        assert_eq!(f.take_gap(), None, "each gap is reported once");
         f.on_appended(&prepare(1, 1, 0));
         let (two, _) = f.next_early().unwrap();
         f.on_appended(&two);
@@ -272,15 +274,6 @@ mod tests {
             assert_eq!(f.take_later_gap().map(|gap| (gap.start().0, gap.end().0)), gap);
             assert_eq!(f.take_later_gap(), None);
         }
-    }
-
-    #[test]
-    fn a_gap_is_reported_once() {
-        let mut f = Follower::default();
-        f.on_prepare(&prepare(3, 3, 0), b"");
-        assert!(f.take_gap().is_some());
-        f.on_prepare(&prepare(4, 4, 0), b"");
-        assert_eq!(f.take_gap(), None);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::fmt::Debug;
 
 use super::super::tests;
 use super::super::{Action, Kernel, Outcome, Plants, Run};
-use super::{Coverage, User, World, explore, read_logged};
+use super::{Coverage, User, World, assert_caught, explore, read_logged};
 use crate::abi::Verdict;
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet};
 use crate::wire::{self, Origin};
@@ -286,14 +286,6 @@ fn three_packets_on_three_cpus() {
 fn slots_are_reused_only_when_released() {
     let covered = search(&[steady()], Plants::default(), 2).unwrap_or_else(|trace| panic!("{trace}"));
     assert!(covered.verdicts.contains(&Verdict::PassLogFull) && covered.verdicts.contains(&Verdict::TxAck));
-}
-
-#[track_caller]
-fn assert_caught(result: Result<Coverage, String>, rule: &str) {
-    match result {
-        Ok(covered) => panic!("not noticed in {} states", covered.states),
-        Err(trace) => assert!(trace.contains(rule), "another rule fired:\n{trace}"),
-    }
 }
 
 #[test]

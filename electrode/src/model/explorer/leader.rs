@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 use super::super::tests::{self, EPOCH};
 use super::super::{Kernel, Outcome, Plants, Round, Run};
-use super::{Coverage, User, World, explore};
+use super::{Coverage, User, World, assert_caught, explore};
 use crate::abi::Verdict;
 use crate::types::{OpNumber, ReplicaSet};
 use crate::wire;
@@ -164,12 +164,6 @@ fn vote_counts_once_and_only_in_its_round() {
 fn acks_of_old_epoch_do_not_count() {
     let covered = search(&STEP_DOWN, [2, 2], Plants::default()).unwrap_or_else(|trace| panic!("{trace}"));
     assert!(covered.verdicts.contains(&Verdict::PassFrozen));
-}
-
-#[track_caller]
-fn assert_caught(result: Result<Coverage, String>, rule: &str) {
-    let trace = result.err().expect("not noticed");
-    assert!(trace.contains(rule), "another rule fired:\n{trace}");
 }
 
 #[test]

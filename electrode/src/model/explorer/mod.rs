@@ -158,6 +158,13 @@ fn walk<U: User>(
     Ok(())
 }
 
+/// Fails unless the search found a violation of `rule`, which the last line of its trace names.
+#[track_caller]
+fn assert_caught(result: Result<Coverage, String>, rule: &str) {
+    let trace = result.err().expect("the bug was not detected");
+    assert!(trace.lines().last().unwrap().starts_with(rule), "another rule fired:\n{trace}");
+}
+
 fn with_step(mut trace: Vec<String>, step: String) -> Vec<String> {
     trace.push(step);
     trace

@@ -8,7 +8,7 @@ use std::fmt::Debug;
 
 use super::super::tests::{self, EPOCH};
 use super::super::{Action, Kernel, Outcome, Plants, Round, Run};
-use super::{Coverage, User, World, explore, read_logged};
+use super::{Coverage, User, World, assert_caught, explore, read_logged};
 use crate::abi::Verdict;
 use crate::rules;
 use crate::types::{OpNumber, ReplicaId, ReplicaSet};
@@ -291,14 +291,6 @@ fn gate_append_publish_drain_and_quorum_on_two_cpus() {
     ] {
         assert!(covered.verdicts.contains(&verdict), "{verdict:?} never happened");
     }
-}
-
-#[track_caller]
-fn assert_caught(result: Result<Coverage, String>, rule: &str) {
-    let trace = result.err().expect("not noticed");
-    // A trace ends with the violation.
-    let violated = trace.lines().last().expect("a trace");
-    assert!(violated.starts_with(rule), "another rule fired:\n{trace}");
 }
 
 #[test]

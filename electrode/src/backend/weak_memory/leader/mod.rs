@@ -3,17 +3,15 @@
 mod scenarios;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use loom::sync::atomic::{AtomicU64, Ordering};
 
 use super::memory::{LoomMemory, MEMBERS};
-use super::path::RecountPath;
 use super::program::{self, Vote, VoteOutcome};
 use super::{Explored, Plant, Results, assert_sound, explore};
 use crate::abi::Verdict;
-use crate::backend::{LeaderProgress, Opening, RoundSlot, Wake, shared};
+use crate::backend::{RoundSlot, Wake, shared};
 use crate::endpoint::leader::Leader;
 use crate::endpoint::{Plants, Round};
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
@@ -85,23 +83,14 @@ impl User {
             Recount => self.recount(),
             Sleep => {
                 shared::arm(&*self.memory, Wake { on_quorum: true, ..Wake::default() });
-                self.asleep = !self.leader.would_complete(&RecountPath(Arc::clone(&self.memory)));
+                self.asleep = !self.leader.would_complete(&*self.memory);
             }
             LeadAgain => self.lead_again(),
         }
     }
 
     fn begin(&mut self, op: OpNumber, threshold: u32) {
-        let round = Round {
-            first: op,
-            last: op,
-            commit: OpNumber(0),
-            tag: 0,
-            targets: voters(),
-            voters: voters(),
-            threshold,
-            independent: false,
-        };
+        let round = Round { threshold, ..Round::majority(MEMBERS, ReplicaId(0), op..=op, OpNumber(0)) };
         if self.leader.reject_reason(&round, self.memory.rounds.len() as u32).is_some() {
             return;
         }
@@ -116,33 +105,15 @@ impl User {
     }
 
     fn recount(&mut self) {
-        let path = RecountPath(Arc::clone(&self.memory));
         let (epoch, completed) = (self.epoch, &mut self.completed);
-        self.leader.recount(&path, MEMBERS, Plants::default(), |done| completed.push((epoch, done.last)));
+        self.leader
+            .recount(&*self.memory, MEMBERS, Plants::default(), |done| completed.push((epoch, done.last)));
     }
 
     fn lead_again(&mut self) {
-        let memory = &*self.memory;
-        shared::freeze(memory);
-        let frozen = shared::gate(memory);
-        let Ok(()) = shared::await_writers(memory, || true, || Ok::<_, Infallible>(()));
-        if memory.bug != Plant::SameEpoch {
-            self.epoch = self.epoch.next();
-        }
-        self.leader.restart(self.epoch);
-        shared::open(
-            memory,
-            frozen,
-            &Opening {
-                state: GateState::Lead,
-                epoch: self.epoch,
-                view: VIEW,
-                leader: ReplicaId(0),
-                tail: OpNumber(0),
-                fresh: true,
-                heard: LeaderProgress::default(),
-            },
-        );
+        shared::freeze(&*self.memory);
+        self.epoch = self.memory.open(GateState::Lead, VIEW, OpNumber(0));
+        self.leader = Leader::new(self.epoch);
     }
 
     /// Checks the invariants at the end of an execution, given every ack and its outcome.
@@ -239,14 +210,12 @@ fn counted(verdict: Verdict) -> bool {
     matches!(verdict, DropVote | DropVoteRepeated | PassQuorum | DropQuorumQuiet)
 }
 
-fn run(bug: Plant, scenario: &Scenario, verdicts: &Results<Verdict>) {
+fn run(bug: Plant, scenario: &Scenario) -> Vec<Verdict> {
     let gate = GateWord { state: GateState::Lead, busy: false, epoch: FIRST, op: OpNumber(0) };
     let memory = Arc::new(LoomMemory::new(bug, gate, VIEW, 0, scenario.window));
-    let mut leader = Leader::default();
-    leader.restart(FIRST);
     let mut user = User {
         memory: Arc::clone(&memory),
-        leader,
+        leader: Leader::new(FIRST),
         epoch: FIRST,
         prepares_sent: Arc::new(AtomicU64::new(0)),
         started: Vec::new(),
@@ -268,20 +237,15 @@ fn run(bug: Plant, scenario: &Scenario, verdicts: &Results<Verdict>) {
                 let (epoch, op) = rounds[ack.round as usize - 1];
                 let epoch = if bug == Plant::SameEpoch { FIRST } else { epoch };
                 let outcome = program::vote(&memory, &vote(ack.sender, epoch, op));
-                results.lock().expect("nobody panicked").push((ack, outcome));
+                results.lock().unwrap().push((ack, outcome));
             }
         })
     });
     scenario.script.iter().for_each(|step| user.step(*step));
     cpus.into_iter().for_each(|cpu| cpu.join().expect("loom ends the execution first"));
-    let results = results.lock().expect("nobody panicked");
+    let results = results.lock().unwrap();
     user.check(&results);
-    let mut verdicts = verdicts.lock().expect("nobody panicked");
-    for (_, outcome) in results.iter() {
-        if !verdicts.contains(&outcome.verdict) {
-            verdicts.push(outcome.verdict);
-        }
-    }
+    results.iter().map(|(_, outcome)| outcome.verdict).collect()
 }
 
 fn vote(sender: u8, leader_epoch: Epoch, op: OpNumber) -> Vote {
@@ -319,19 +283,8 @@ impl Scenario {
     }
 
     fn explore(&self, bug: Plant) -> Result<Explored, String> {
-        let verdicts = Results::default();
-        let (scenario, all) = (self.clone(), Arc::clone(&verdicts));
-        let explored = explore(self.preemptions, move || run(bug, &scenario, &all))?;
-        let verdicts = verdicts.lock().expect("nobody panicked");
-        for verdict in self.expected {
-            assert!(
-                verdicts.contains(verdict),
-                "{}: {verdict:?} never happened in {} executions: {verdicts:?}",
-                self.name,
-                explored.executions
-            );
-        }
-        Ok(explored)
+        let scenario = self.clone();
+        explore(self.preemptions, self.expected, move || run(bug, &scenario))
     }
 
     #[track_caller]
