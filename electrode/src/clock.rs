@@ -109,7 +109,7 @@ impl Clock {
         match self {
             Self::Monotonic => {
                 let awake = monotonic_ns();
-                // In a time namespace either may be ahead.
+                // The bias prevents an underflow, because either clock may be ahead in a time namespace.
                 (1 << 62) + boot_ns() - awake
             }
             Self::Virtual(_) | Self::Wrong { .. } | Self::Drifting { .. } => 0,

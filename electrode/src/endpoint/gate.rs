@@ -61,7 +61,7 @@ fn role_names(state: GateState) -> (&'static str, &'static str) {
 /// this replica acknowledged, and only then may it vote. Nothing is acknowledged or counted until the gate
 /// opens again.
 ///
-/// Every opening, even in the same view, resets [`Endpoint::acked`], the rounds in flight (they get no
+/// Opening the gate, even in the same view, resets [`Endpoint::acked`], the rounds in flight (they get no
 /// [`Event::Quorum`]), the commit number of [`Event::Commit`] and the op passed to [`Endpoint::acknowledge`].
 /// Keys and the incarnations passed to [`Endpoint::expect_incarnation`] are kept.
 pub struct Gate<'a>(pub(super) &'a mut Endpoint);
@@ -148,8 +148,8 @@ impl Gate<'_> {
 impl Endpoint {
     /// Starts a new epoch at the last delivered op. `fresh` is false if nothing but the tail has changed.
     pub(super) fn reopen(&mut self, fresh: bool) -> Result<()> {
-        assert!(self.gate.state != GateState::Frozen, "U6: an opening needs a role");
-        assert!(self.receiver.is_persisted(), "U2: an opening would discard ops that are not persisted");
+        assert!(self.gate.state != GateState::Frozen, "U6: a new epoch needs a role");
+        assert!(self.receiver.is_persisted(), "U2: a new epoch would discard ops that are not persisted");
         if !fresh {
             self.save_kernel_progress();
         }

@@ -91,7 +91,7 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Reports a commit number that is new in this opening (F10), and a new gap.
+    /// Reports a commit number that is new since the gate opened (F10), and a new gap.
     pub(super) fn report_commit_and_gap(&mut self, f: &mut dyn FnMut(Event<'_>)) {
         let Receiver { follower, commit_reported, .. } = &mut self.receiver;
         follower.commit = follower.commit.max(self.path.commit_seen(self.gate.epoch()));
@@ -144,7 +144,7 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Has the caller persist the delivered entries. This must precede any ack, slot reuse or opening.
+    /// Has the caller persist the delivered entries. This must precede any ack, slot reuse or new epoch.
     pub(super) fn persist(&mut self, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
         if !std::mem::take(&mut self.receiver.must_persist) {
             return Ok(());
@@ -443,7 +443,7 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Takes the next range of missing ops behind the first one, which [`Event::Gap`] reports. Each is returned once. Reporting
+    /// Takes the next range of missing ops after the first one, which [`Event::Gap`] reports. Each is returned once. Reporting
     /// them to the leader after a poll lets it repair all losses in one round trip.
     pub fn take_later_gap(&mut self) -> Option<std::ops::RangeInclusive<OpNumber>> {
         self.receiver.follower.take_later_gap()

@@ -109,7 +109,7 @@ impl FastPath for Ebpf {
     }
 
     fn orphan_expiry_ns(&self) -> u64 {
-        // Links end with their process; a filter on a clsact qdisc stays until its lease is over.
+        // A BPF link detaches when its process exits, but a clsact filter acknowledges until its lease expires.
         if self.leased { self.opened_ns + LEASE_EXPIRY_NS } else { self.opened_ns }
     }
 

@@ -52,9 +52,9 @@ pub(crate) fn template_address(own: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, own.port())
 }
 
-struct HopWords(Arc<Control>);
+struct NextHopSink(Arc<Control>);
 
-impl NextHops for HopWords {
+impl NextHops for NextHopSink {
     fn set(&self, peer: usize, word: u64) {
         self.0.next_hop(peer).store(word, Ordering::Release);
     }
@@ -170,7 +170,7 @@ impl Ebpf {
         ebpf.hooks = Some(hooks);
         let peers = config.peers().iter().map(|p| (p.index(), config.members[p.index()]));
         let peers = config.offloads.broadcast.then(|| peers.collect());
-        let sink = Arc::new(HopWords(Arc::clone(&ebpf.control)));
+        let sink = Arc::new(NextHopSink(Arc::clone(&ebpf.control)));
         ebpf.watcher = Some(Watcher::start(interface.index, config.addr(), peers, sink, at_xdp)?);
         Ok(ebpf)
     }

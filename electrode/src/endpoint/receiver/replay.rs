@@ -93,11 +93,11 @@ impl ReplayGuard {
 }
 
 fn raise<T: Ord>(highest: &mut T, value: T) -> bool {
-    let raise = value > *highest;
-    if raise {
+    let is_higher = value > *highest;
+    if is_higher {
         *highest = value;
     }
-    raise
+    is_higher
 }
 
 #[cfg(test)]

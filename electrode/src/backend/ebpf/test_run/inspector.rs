@@ -108,7 +108,7 @@ pub(super) struct Inspector {
 /// `at` is aligned for a `T` of plain integers, and nobody writes there during the call.
 unsafe fn read<T: Copy>(at: *const u8) -> T {
     debug_assert!(at.cast::<T>().is_aligned());
-    // SAFETY: the caller's promise; any bytes make a `T` of plain integers.
+    // SAFETY: guaranteed by the caller; any bytes make a `T` of plain integers.
     unsafe { ptr::read(at.cast()) }
 }
 
