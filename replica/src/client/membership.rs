@@ -73,16 +73,19 @@ pub enum Change {
 
 /// Changes a group's membership. It must run on a member's host.
 ///
-/// Each change blocks until it completes, and is idempotent.
+/// A member joins with [`add_learner`](Self::add_learner), becomes a voter with [`promote`](Self::promote), a
+/// learner again with [`demote`](Self::demote), and leaves with [`forget`](Self::forget). Each change blocks
+/// until it completes, and is idempotent.
 ///
 /// # Examples
 ///
 /// ```no_run
 /// # use electrode_replica::{Group, Membership};
 /// let group = Group::load("cluster.toml")?;
-/// let mut members = Membership::connect(&group)?.progress(|waits| eprintln!("{waits}"));
-/// members.move_to(3, "10.0.0.4:7100".parse()?)?; // Adds learner 3. Start it at that address.
-/// members.replace(1, 3)?;
+/// let mut members = Membership::connect(&group)?.progress(|status| eprintln!("{status}"));
+/// members.add_learner(3, "10.0.0.4:7100".parse()?)?; // Then start it at that address.
+/// members.promote(3)?;
+/// members.demote(1)?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[doc(alias = "reconfiguration", alias = "ConfChange")]
@@ -168,6 +171,18 @@ impl Membership {
         Ok(probe.members())
     }
 
+    /// Adds a learner, which replicates the log but does not vote. `member` is the next unused index.
+    ///
+    /// This is the same request as [`Self::move_to`], so the index of a stopped member moves that member.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::promote`].
+    #[doc(alias = "add_member")]
+    pub fn add_learner(&mut self, member: usize, address: SocketAddr) -> Result<Change, MembershipError> {
+        self.move_to(member, address)
+    }
+
     /// Promotes a learner to a voter, once it has caught up.
     ///
     /// # Errors
@@ -210,14 +225,13 @@ impl Membership {
         }
     }
 
-    /// Changes a member's address, once it has stopped at the old one. With the next unused index, adds a
-    /// learner.
+    /// Changes a member's address, once it has stopped at the old one.
     ///
     /// # Errors
     ///
     /// Fails if the change is refused, no leader responds, or the socket fails. After
     /// [`MembershipError::TimedOut`], the change may still complete.
-    #[doc(alias = "add_learner", alias = "learner")]
+    #[doc(alias = "set_address", alias = "update_member")]
     pub fn move_to(&mut self, member: usize, address: SocketAddr) -> Result<Change, MembershipError> {
         self.request(Step::Move { member: id(member)?, to: address, dry_run: self.dry_run })
     }
@@ -226,8 +240,9 @@ impl Membership {
     /// upgrades. If it still runs, it stops. Its ID and its address cannot be used again.
     ///
     /// # Errors
-    /// [`MembershipError::Refused`] if the other voters are no quorum, or if the group needs [`Self::upgrade`] first. Otherwise as for
+    /// [`MembershipError::Refused`] if the other voters do not form a quorum, or if the group needs [`Self::upgrade`] first. Otherwise as for
     /// [`Self::demote`].
+    #[doc(alias = "remove_member", alias = "remove_node")]
     pub fn forget(&mut self, member: usize) -> Result<Change, MembershipError> {
         self.request(Step::Remove { member: id(member)?, dry_run: self.dry_run })
     }

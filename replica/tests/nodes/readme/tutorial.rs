@@ -29,7 +29,7 @@ fn execute(node: &Node<Visits>, group: &Group, line: &str) -> Result<(), Box<dyn
         ["visit", page] => println!("{}", node.write(page.into()).wait()?),
         ["count", page] => println!("{}", node.read(page.into()).wait()?),
         ["role"] => println!("{:?}", node.status().role),
-        ["learner", id, address] => println!("{:?}", members()?.move_to(id.parse()?, address.parse()?)?),
+        ["learner", id, address] => println!("{:?}", members()?.add_learner(id.parse()?, address.parse()?)?),
         ["promote", id] => println!("{:?}", members()?.promote(id.parse()?)?),
         _ => println!("commands: visit PAGE, count PAGE, role, learner ID ADDRESS, promote ID"),
     }
