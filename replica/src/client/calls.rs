@@ -141,8 +141,8 @@ impl Calls {
         if let Mode::Ticket(ticket) = call.mode {
             slot.session = Session::of_ticket(ticket).with_discovery().with_response_times_of(&slot.session);
         }
-        (slot.session.queued, slot.session.in_process) = (queued, self.in_process);
-        slot.session.headroom = if is_ordered { Conditions::BYTES } else { 0 };
+        let headroom = if is_ordered { Conditions::BYTES } else { 0 };
+        slot.session.configure(queued, headroom, self.in_process);
         slot.session.set_target(self.target);
         slot.session.begin_as(&self.group, call.kind, &call.bytes, now);
         slot.call = Some(call);

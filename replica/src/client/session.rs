@@ -6,23 +6,20 @@
 //! outcome is unknown. The session then takes a new ID ([`Session::renew`]), so that a delayed copy never
 //! matches a reused number.
 //!
-//! A command that does not fit a datagram goes out in fragments (`upload`), within a congestion window (`flow`). Nothing can have
-//! been applied until the last fragment is sent. A result that does not fit is requested in blocks (`download`); if the leader no
-//! longer has it, the session repeats the request.
-//!
-//! Reads have no effect, so they may be executed any number of times. They are numbered separately from writes ([`READ`]).
+//! Reads have no effect, so they may be executed any number of times. They are numbered separately from writes.
 
 mod addresses;
 mod attempts;
 mod credential;
-mod cutting;
 mod discovery;
 mod download;
 mod error;
 mod flow;
 mod group;
+mod numbering;
 mod refusal;
 mod responses;
+mod route;
 mod timer;
 mod transfer;
 mod upload;
@@ -32,25 +29,20 @@ use std::time::{Duration, Instant};
 
 use self::attempts::Attempts;
 use self::discovery::Discovery;
-use self::download::{Download, Prefix};
-use self::refusal::Cancelling;
-use self::timer::ResponseTime;
+use self::numbering::Numbering;
+use self::route::Route;
+use self::timer::RetryTimer;
+use self::transfer::Transfer;
 use self::upload::Upload;
 use super::Ticket;
-use super::packets::Packets;
 use crate::machine::RequestKind;
-use crate::wire::cancellation::Cancellation;
-use crate::wire::message::{ClientRequest, LOCAL, Packet, READ, WINDOW_FRAGMENTS, part_bytes_max};
-use electrode::abi::HEADER_BYTES;
-use electrode::types::View;
+use crate::wire::message::Packet;
 
 pub use crate::util::random_id;
 pub use error::RequestError;
 pub(crate) use group::MIN_MTU_PAYLOAD_BYTES;
 pub use group::{CommandTooLong, Group};
 
-/// The longest command or fragment in one packet to the member in this process.
-const LOCAL_PACKET_BYTES_MAX: usize = 16 * 1024;
 
 /// The action that the caller must take next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,72 +68,12 @@ pub trait Commands {
 #[derive(Debug)]
 pub struct Session<C = ()> {
     commands: PhantomData<fn() -> C>,
-    id: u64,
-    /// Writes and reads begun so far.
-    writes: u64,
-    reads: u64,
-    /// Its caller knows the id: it must not change.
-    is_kept: bool,
-    /// [`LOCAL`], if its reads are.
-    local: u64,
-    /// Number of the request under way.
-    request: u64,
-    busy: bool,
-    target: usize,
-    /// The target of before, while a read is at [another member](Group::reading_at) that has not sent it on.
-    left: Option<usize>,
-    /// The member that is reached without a network.
-    near: Option<usize>,
-    /// Like `near`, but without its longer packets.
-    pub(super) in_process: Option<usize>,
-    /// Whom the request under way went to last.
-    asked: usize,
-    /// Whom it went to first.
-    first_asked: usize,
-    /// The request, if it fits a datagram.
-    packet: Vec<u8>,
-    /// Its authenticated or encrypted copy. Empty if it is sent as it is.
-    sealed: Vec<u8>,
-    /// The request was left unencrypted for the member in this process, so it must not go to another.
-    must_stay_local: bool,
-    /// What the upload or download sends next.
-    burst: Packets,
-    upload: Option<Box<Upload>>,
-    download: Option<Box<Download>>,
-    /// Of a download that timed out.
-    prefix: Option<Box<Prefix>>,
-    /// What came in parts.
-    pulled: Vec<u8>,
-    started: Instant,
-    /// How much of the timeout the request spent before it started.
-    pub(super) queued: Duration,
-    /// Bytes that the caller puts in front of each packet of the request.
-    pub(super) headroom: usize,
-    resend_at: Instant,
-    pause: Duration,
-    /// The first retry interval of this request.
-    retry: Duration,
-    /// Of writes and of reads that cross the network.
-    response_times: [ResponseTime; 2],
-    /// When the request started or last followed a rejection. `None` once its response time is measured.
-    waits_since: Option<Instant>,
-    /// When a request that fits a datagram is repeated to the same member before the first retry.
-    probe_at: Option<Instant>,
-    copies: Attempts,
-    cancelling: Option<Box<Cancelling>>,
-    /// Sends since there was progress, whole or not.
-    tries: u32,
-    /// Times that it was sent on at once to somebody who was said to lead.
-    redirects: u32,
-    /// The newest view that somebody was said to lead.
-    led: View,
-    /// Something came back after the last send.
-    heard: bool,
-    /// So many more requests go out in short datagrams.
-    short_for: u32,
-    /// Somebody who leads, or did, does not know the session.
-    is_forgotten: bool,
-    reason: &'static str,
+    is_busy: bool,
+    numbering: Numbering,
+    route: Route,
+    timer: RetryTimer,
+    attempts: Attempts,
+    transfer: Transfer,
     /// Leader discovery is enabled.
     discovers: bool,
     discovery: Option<Discovery>,
@@ -165,48 +97,14 @@ impl<C> Session<C> {
 
     /// Creates a session with the given ID, which must never have been used before.
     pub fn with_id(id: u64, target: usize) -> Self {
-        let now = Instant::now();
         Self {
             commands: PhantomData,
-            id,
-            writes: 0,
-            reads: 0,
-            local: 0,
-            is_kept: false,
-            request: 0,
-            busy: false,
-            target,
-            first_asked: target,
-            left: None,
-            near: None,
-            in_process: None,
-            cancelling: None,
-            packet: Vec::new(),
-            sealed: Vec::new(),
-            must_stay_local: false,
-            burst: Packets::default(),
-            upload: None,
-            download: None,
-            prefix: None,
-            pulled: Vec::new(),
-            started: now,
-            queued: Duration::ZERO,
-            headroom: 0,
-            resend_at: now,
-            pause: Duration::ZERO,
-            retry: Duration::ZERO,
-            response_times: Default::default(),
-            waits_since: None,
-            probe_at: None,
-            copies: Attempts::default(),
-            tries: 0,
-            redirects: 0,
-            asked: target,
-            led: View(0),
-            heard: false,
-            short_for: 0,
-            is_forgotten: false,
-            reason: "no response",
+            is_busy: false,
+            numbering: Numbering::new(id),
+            route: Route::new(target),
+            timer: RetryTimer::new(Instant::now()),
+            attempts: Attempts::default(),
+            transfer: Transfer::default(),
             discovers: false,
             discovery: None,
         }
@@ -214,56 +112,61 @@ impl<C> Session<C> {
 
     /// Makes any member serve reads from its own state. Such reads need no leader, but may be stale.
     #[must_use]
-    pub fn with_local_reads(self) -> Self {
-        Self { local: LOCAL, ..self }
+    pub fn with_local_reads(mut self) -> Self {
+        self.numbering.has_local_reads = true;
+        self
     }
 
     /// Declares that `member` runs in this process. Packets to it are unencrypted and may exceed the datagram size.
     #[must_use]
-    pub fn with_local_member(self, member: usize) -> Self {
-        Self { near: Some(member), ..self }
+    pub fn with_local_member(mut self, member: usize) -> Self {
+        self.route.local = Some(member);
+        self
+    }
+
+    /// Enables leader discovery: while a request waits, the session asks every member who leads. This keeps
+    /// failover fast in a group that lists removed members.
+    ///
+    /// [`Self::target`] then changes with each [`Step::Send`], so the caller needs an unconnected socket. It
+    /// must call [`Self::on_time`] at [`Self::resend_at`], which every step can change.
+    #[must_use]
+    pub fn with_discovery(self) -> Self {
+        Self { discovers: true, ..self }
+    }
+
+    pub(super) fn with_response_times_of(mut self, other: &Self) -> Self {
+        self.timer.copy_response_times(&other.timer);
+        self
     }
 
     /// Resumes the session of a ticket, which the caller must own exclusively.
     pub fn of_ticket(ticket: Ticket) -> Self {
-        let mut session = Self::with_id(ticket.session, 0);
-        (session.writes, session.is_kept) = (ticket.number - 1, true);
-        session
+        Self { numbering: Numbering::from_ticket(ticket), ..Self::with_id(ticket.session, 0) }
     }
 
     /// Returns the session's ID.
     pub fn id(&self) -> u64 {
-        self.id
+        self.numbering.current().0
     }
 
     /// Returns the number of the current request.
     pub fn request(&self) -> u64 {
-        self.request
+        self.numbering.current().1
     }
 
     /// Returns the index of the member to send to.
     pub fn target(&self) -> usize {
-        self.query().map_or(self.target, |(member, _)| *member)
+        self.query().map_or(self.route.target(), |(member, _)| member)
     }
 
     /// Sets the presumed leader, such as one that another session has discovered.
     pub fn set_target(&mut self, target: usize) {
-        (self.target, self.left) = (target, None);
+        self.route.set_leader(target);
     }
 
     /// Returns the datagrams to send.
     pub fn packets(&self) -> impl Iterator<Item = &[u8]> {
-        let single = match self.query() {
-            Some((_, query)) => Some(&query[..]),
-            None if self.must_stay_local && !self.is_near() && self.download.is_none() => Some(&[][..]),
-            None if self.cancelling.is_some() && self.download.is_none() => {
-                self.cancelling.as_ref().map(|it| &it.datagram[..])
-            }
-            None if self.upload.is_some() || self.download.is_some() => None,
-            None => Some(if self.sealed.is_empty() { &self.packet[..] } else { &self.sealed[..] }),
-        };
-        let burst = self.burst.iter().take_while(move |_| single.is_none()).map(|(_, packet)| packet);
-        single.filter(|packet| !packet.is_empty()).into_iter().chain(burst)
+        self.transfer.packets(&self.route, self.query().map(|(_, datagram)| datagram))
     }
 
     /// Returns the total length of [`Self::packets`].
@@ -275,7 +178,7 @@ impl<C> Session<C> {
     pub fn result<'a>(&'a self, packet: &Packet<'a>) -> &'a [u8] {
         match packet {
             Packet::Reply(reply) => reply.result,
-            _ => &self.pulled,
+            _ => &self.transfer.result,
         }
     }
 
@@ -283,47 +186,50 @@ impl<C> Session<C> {
     pub fn take_result(&mut self, packet: &Packet<'_>) -> Vec<u8> {
         match packet {
             Packet::Reply(reply) => reply.result.to_vec(),
-            _ => std::mem::take(&mut self.pulled),
+            _ => std::mem::take(&mut self.transfer.result),
         }
     }
 
     /// Returns the length of the result that is being downloaded, if any.
     pub fn download_bytes(&self) -> Option<usize> {
-        self.download.as_ref().map(|download| download.total_bytes())
+        self.transfer.download().map(|download| download.total_bytes())
     }
 
     /// Returns whether a request is in flight.
     pub fn is_busy(&self) -> bool {
-        self.busy
+        self.is_busy
     }
 
     /// Returns when the current request started.
     pub fn started(&self) -> Instant {
-        self.started
+        self.timer.started()
     }
 
     /// Returns when to call [`Session::on_time`].
     pub fn resend_at(&self) -> Instant {
-        let at = self
-            .probe_at
-            .or_else(|| self.retransmit_at())
-            .map_or(self.resend_at, |at| at.min(self.resend_at));
-        self.discovery.as_ref().map_or(at, |discovery| discovery.due.min(at))
+        let at = self.timer.next_at(self.transfer.retransmit_at());
+        self.discovery.as_ref().map_or(at, |discovery| discovery.due().min(at))
     }
 
     /// Returns when the current request times out.
     pub fn deadline(&self, group: &Group) -> Instant {
-        self.started + group.timeout().saturating_sub(self.queued)
+        self.timer.deadline(group)
     }
 
     /// Returns how many complete copies of the current request have been sent.
     pub fn sends(&self) -> u32 {
-        self.copies.sent()
+        self.attempts.sent()
     }
 
     /// Returns why the last request was refused, if all its copies were.
     pub(super) fn refusal(&self) -> Option<&'static str> {
-        (!self.copies.has_outstanding()).then_some(self.reason)
+        (!self.attempts.has_outstanding()).then_some(self.attempts.reason())
+    }
+
+    /// Configures the next request of a pooled session: how long it was `queued`, the `headroom` that the pool
+    /// needs in each packet, and the member that the pool reaches without a network.
+    pub(super) fn configure(&mut self, queued: Duration, headroom: usize, in_process: Option<usize>) {
+        (self.timer.queued, self.transfer.headroom, self.route.in_process) = (queued, headroom, in_process);
     }
 
     /// Starts a request. Send [`Session::packets`] next.
@@ -331,264 +237,206 @@ impl<C> Session<C> {
     /// # Panics
     /// Panics if a request is in flight, or if the command fails [`Group::check`].
     pub fn begin_as(&mut self, group: &Group, kind: RequestKind, command: &[u8], now: Instant) {
-        assert!(!self.busy, "one request at a time");
+        assert!(!self.is_busy, "one request at a time");
         assert!(group.check(command).is_ok(), "the command was checked");
-        self.request = match kind {
-            RequestKind::Read => {
-                self.left = group
-                    .reads_at()
-                    .filter(|member| *member != self.target)
-                    .map(|member| std::mem::replace(&mut self.target, member));
-                self.reads += 1;
-                READ | self.local | self.reads
-            }
-            RequestKind::Write => {
-                self.writes += 1;
-                self.writes
-            }
-        };
-        self.pulled = Vec::new();
-        (self.busy, self.first_asked) = (true, self.target);
-        (self.started, self.waits_since) = (now, Some(now));
-        let (is_near, response_time) = (self.is_near(), self.response_times[usize::from(self.is_read())]);
-        self.retry = if is_near { group.retry() } else { response_time.retry(group) };
-        self.pause = self.retry;
-        self.resend_at = now + self.pause;
-        self.copies = Attempts::default();
-        (self.tries, self.redirects) = (1, 0);
-        self.is_forgotten = false;
-        self.reason = "no response";
-        self.short_for = self.short_for.saturating_sub(1);
-        let payload_bytes = group.payload_bytes(self.short_for > 0) - self.headroom;
-        if command.len() <= if is_near { LOCAL_PACKET_BYTES_MAX } else { part_bytes_max(payload_bytes) } {
-            let request = ClientRequest { client: self.id, request: self.request, attempt: 0, command };
-            group.prepare_request(&request, &mut self.packet);
-        } else {
-            let upload = Upload::new(
-                command,
-                if is_near { LOCAL_PACKET_BYTES_MAX } else { payload_bytes },
-                self.target,
-            );
-            self.upload.insert(Box::new(upload)).start(group, !is_near, now);
-            if let Some(at) = self.retransmit_at() {
-                // The path has been measured, perhaps by another session.
-                self.retry = self.retry.max(timer::bounded(group, (at - now) * 2));
-                (self.pause, self.resend_at) = (self.retry, now + self.retry);
-            }
-        }
-        if self.queued + self.pause > group.timeout() {
-            self.postpone_retry(group, now);
-        }
-        self.write_packets(group, now);
+        let is_read = kind == RequestKind::Read;
+        (self.is_busy, self.attempts) = (true, Attempts::default());
+        self.numbering.advance(kind);
+        self.route.start(group, is_read);
+        self.transfer.start(group, &self.route, self.numbering.current(), command, now);
+        self.timer.start(group, &self.route, is_read, self.transfer.retransmit_at(), now);
+        self.write_request(group, now);
         self.restart_discovery(group, now);
-        if !is_near
-            && self.upload.is_none()
-            && let Some(timeout) = response_time.probe(group)
-        {
-            self.schedule_probe(group, now + timeout);
-        }
-    }
-
-    fn is_near(&self) -> bool {
-        self.near == Some(self.target)
-    }
-
-    /// Records the first response to a request that crossed the network. Returns when the wait for it began.
-    ///
-    /// Time spent on an unreachable member is not sampled. It is a multiple of the retry interval, which
-    /// would then grow with every request.
-    fn measure(&mut self, leader: usize, now: Instant) -> Option<Instant> {
-        let since = self.waits_since.take().filter(|_| !self.is_near())?;
-        if [leader, self.target].contains(&self.first_asked) {
-            self.response_times[usize::from(self.is_read())].record(now - self.started, self.tries > 1);
-        }
-        Some(since)
-    }
-
-    /// Starts with the response times that another session has measured.
-    pub(super) fn with_response_times_of(self, other: &Self) -> Self {
-        Self { response_times: other.response_times, ..self }
-    }
-
-    fn schedule_probe(&mut self, group: &Group, at: Instant) {
-        self.probe_at = (at < self.resend_at && at + group.retry() <= self.deadline(group)).then_some(at);
-    }
-
-    /// Encodes the next packets, and counts an attempt if they complete the request.
-    fn write_packets(&mut self, group: &Group, now: Instant) {
-        (self.heard, self.asked, self.probe_at) = (false, self.target, None);
-        if let Some(discovery) = &mut self.discovery {
-            discovery.on_request_sent(now);
-        }
-        let (attempt, is_local) = (self.copies.next_attempt(), self.is_near());
-        self.must_stay_local = is_local && group.encrypts();
-        if let Some(Cancelling { datagram, .. }) = self.cancelling.as_deref_mut() {
-            datagram.clear();
-            return group
-                .append(datagram, is_local, |out| Cancellation::request(self.id, self.request).encode(out));
-        }
-        let whole = match &mut self.upload {
-            None => {
-                ClientRequest::set_attempt(&mut self.packet[HEADER_BYTES..], attempt);
-                group.seal_copy(&self.packet, is_local, &mut self.sealed);
-                true
-            }
-            Some(upload) => upload.write(group, (self.id, self.request), attempt, is_local, &mut self.burst),
-        };
-        // Without its last fragment, the command cannot be applied.
-        if whole {
-            self.copies.on_sent(is_local || self.in_process == Some(self.target));
+        if !self.route.is_local() && self.transfer.upload().is_none() {
+            self.timer.schedule_first_probe(group);
         }
     }
 
     /// Fires the timers that are due.
     pub fn on_time(&mut self, group: &Group, now: Instant) -> Step {
-        if self.probe_at.take_if(|at| now >= *at).is_some() && now < self.resend_at && !self.heard {
-            self.write_packets(group, now);
-            // Each interval is twice as long as all before it.
-            self.schedule_probe(group, now + 2 * now.saturating_duration_since(self.started));
+        if self.timer.take_due_probe(now) && !self.attempts.has_response {
+            self.write_request(group, now);
+            self.timer.schedule_next_probe(group, now);
             return Step::Send;
         }
-        if now < self.resend_at && self.retransmit_at().is_some_and(|at| now >= at) {
-            return self.retransmit(group, now);
-        }
-        if !self.busy || now < self.resend_at {
-            return self.discover(group, now);
-        }
-        let waited = now.saturating_duration_since(self.started) + self.queued;
-        if waited >= group.timeout() {
-            let nothing_was_done = self.is_read() || self.copies.is_settled();
-            let error = if nothing_was_done && !(self.is_forgotten && self.is_kept) {
-                RequestError::TryAgain { reason: self.reason }
-            } else if self.is_forgotten {
-                RequestError::SessionLost
+        if self.is_busy && self.timer.is_retry_due(now) {
+            let waited = self.timer.waited(now);
+            return if waited >= group.timeout() {
+                self.time_out(group, waited)
             } else {
-                RequestError::Unknown { waited_ms: waited.as_millis() as u64, sends: self.sends() }
+                self.retry(group, now)
             };
-            // Otherwise a client whose timeout allows only one attempt would never leave a dead or removed member.
-            self.target = self.next_target(group);
-            if self.is_read() {
-                self.end();
-            } else {
-                self.renew();
-            }
-            return Step::Failed(error);
         }
-        // A download is retried once. After that, the session repeats the request.
-        if self.download.as_mut().is_some_and(|download| download.retry()) {
-            self.postpone_retry(group, now);
+        if self.transfer.retransmit_at().is_some_and(|at| now >= at) {
+            self.transfer.retransmit(group, now);
             return self.flush(group, now);
         }
-        if let Some(download) = self.download.take() {
-            self.prefix = Some(Box::new(download.into_prefix()));
-        }
-        self.pause_upload();
-        let deadline = self.deadline(group);
-        if now + group.retry() > deadline && self.copies.is_settled() && !self.is_read() {
-            // Another attempt could not be refused before the deadline, so it would only make the outcome unknown.
-            self.resend_at = deadline;
-            return Step::Wait(self.resend_at());
-        }
-        // An unresponsive leader may be slow or dead, so it gets two attempts before the next member is
-        // tried. A member that refuses the request gets four: it may be a busy leader, or a replica that
-        // never finds one.
-        let silent = self.copies.has_outstanding() || !self.heard;
-        if self.tries.is_multiple_of(if silent { 2 } else { 4 }) {
-            self.turn_to(self.next_target(group));
-        }
-        // The last fragment is short, and may be the only one that gets through.
-        let lacks_parts = self.upload.as_ref().is_some_and(|upload| upload.is_stalled);
-        if (!self.heard || lacks_parts) && self.tries.is_multiple_of(2) {
-            self.send_short(group);
-        }
-        self.send(group, now)
-    }
-
-    fn is_read(&self) -> bool {
-        self.request & READ != 0
-    }
-
-    fn turn_to(&mut self, target: usize) {
-        self.set_target(target);
-        self.pause_upload();
-    }
-
-    fn pause_upload(&mut self) {
-        if let Some(upload) = &mut self.upload {
-            upload.pause();
-        }
+        if self.discover(group, now) { Step::Send } else { self.wait() }
     }
 
     /// Resends the current request to a new leader without waiting for the retry timer. Returns whether there
     /// are packets to send.
     pub fn redirect(&mut self, group: &Group, leader: usize, now: Instant) -> bool {
-        if !self.busy || (!self.is_read() && now + group.retry() > self.deadline(group)) {
+        if !self.is_busy || (!self.numbering.is_read() && !self.timer.has_time_for_attempt(group, now)) {
             return false;
         }
-        (self.download, self.heard) = (None, true);
-        self.turn_to(leader);
-        self.pause = self.retry;
-        self.send(group, now);
+        self.attempts.has_response = true;
+        self.transfer.abort_download();
+        self.transfer.pause_upload();
+        self.route.set_leader(leader);
+        self.timer.reset_backoff();
+        self.resend(group, now);
         true
-    }
-
-    /// Resends the request under a new ID after the session was evicted. No earlier copy may still be applicable.
-    fn resend_in_new_session(&mut self, group: &Group, now: Instant) -> Step {
-        self.id = random_id();
-        (self.writes, self.reads, self.request) = (1, 0, 1);
-        if self.upload.is_none()
-            && let Ok(Packet::Request(request)) = Packet::parse(&self.packet[HEADER_BYTES..])
-        {
-            let command = request.command.to_vec();
-            let request = ClientRequest { client: self.id, request: 1, attempt: 0, command: &command };
-            group.prepare_request(&request, &mut self.packet);
-        }
-        self.copies = Attempts::default();
-        self.is_forgotten = false;
-        self.turn_to(self.target);
-        self.send(group, now)
-    }
-
-    fn send(&mut self, group: &Group, now: Instant) -> Step {
-        self.tries += 1;
-        if self.heard {
-            self.waits_since = self.waits_since.and(Some(now));
-        }
-        if self.discovery.is_none() {
-            // A download was abandoned, or the client has learned of more members.
-            self.restart_discovery(group, now);
-        }
-        if !self.is_near() {
-            self.cut(group.payload_bytes(self.short_for > 0) - self.headroom);
-        }
-        if let Some(upload) = self.upload.as_mut().filter(|_| self.cancelling.is_none()) {
-            upload.retry(group, self.target, self.copies.has_outstanding(), now);
-        }
-        self.write_packets(group, now);
-        self.postpone_retry(group, now);
-        self.pause = (self.pause * 2).min(group.retry() * 8).max(self.retry);
-        Step::Send
-    }
-
-    /// Releases the state of the current request.
-    fn end(&mut self) {
-        (self.busy, self.prefix, self.cancelling) = (false, None, None);
-        if self.upload.is_some() {
-            // An idle session keeps only enough memory for an initial window.
-            self.burst.clear_to(
-                2 * WINDOW_FRAGMENTS
-                    * if self.is_near() { LOCAL_PACKET_BYTES_MAX } else { MIN_MTU_PAYLOAD_BYTES },
-            );
-        }
-        self.target = self.left.take().unwrap_or(self.target);
-        (self.upload, self.download, self.discovery, self.probe_at) = (None, None, None, None);
     }
 
     /// Abandons the current request and takes a new session ID. This is required when a write's outcome is unknown.
     pub fn renew(&mut self) {
-        self.id = random_id();
-        (self.writes, self.reads, self.request) = (0, 0, 0);
+        self.numbering.restart(random_id());
         self.end();
+    }
+
+    fn wait(&self) -> Step {
+        Step::Wait(self.resend_at())
+    }
+
+    fn time_out(&mut self, group: &Group, waited: Duration) -> Step {
+        let has_no_effect = self.numbering.is_read() || self.attempts.is_settled();
+        let error = if has_no_effect && !(self.attempts.is_evicted && self.numbering.has_ticket) {
+            RequestError::TryAgain { reason: self.attempts.reason() }
+        } else if self.attempts.is_evicted {
+            RequestError::SessionLost
+        } else {
+            RequestError::Unknown { waited_ms: waited.as_millis() as u64, sends: self.sends() }
+        };
+        // Otherwise a client whose timeout allows only one attempt would never leave a dead or removed member.
+        self.route.set_target(self.next_target(group));
+        if self.numbering.is_read() {
+            self.end();
+        } else {
+            self.renew();
+        }
+        Step::Failed(error)
+    }
+
+    fn retry(&mut self, group: &Group, now: Instant) -> Step {
+        if self.transfer.retry_download() {
+            self.timer.postpone(group, now);
+            return self.flush(group, now);
+        }
+        self.transfer.pause_upload();
+        if !self.timer.has_time_for_attempt(group, now)
+            && self.attempts.is_settled()
+            && !self.numbering.is_read()
+        {
+            // Another attempt could not be refused before the deadline, so it would only make the outcome unknown.
+            self.timer.stop_retrying(group);
+            return self.wait();
+        }
+        // An unresponsive leader may be slow or dead, so it gets two attempts before the next member is
+        // tried. A member that refuses the request gets four: it may be a busy leader, or a replica that
+        // never finds one.
+        let is_unresponsive = self.attempts.has_outstanding() || !self.attempts.has_response;
+        if self.timer.tries().is_multiple_of(if is_unresponsive { 2 } else { 4 }) {
+            self.route.set_leader(self.next_target(group));
+        }
+        // The last fragment is short, and may be the only one that gets through.
+        let is_stalled = self.transfer.upload().is_some_and(|upload| upload.is_stalled);
+        if (!self.attempts.has_response || is_stalled) && self.timer.tries().is_multiple_of(2) {
+            self.transfer.fall_back_to_min_mtu(group, &self.route);
+        }
+        self.resend(group, now)
+    }
+
+    fn resend(&mut self, group: &Group, now: Instant) -> Step {
+        self.timer.on_retry(group, self.attempts.has_response, now);
+        if self.discovery.is_none() {
+            // A download was abandoned, or the client has learned of more members.
+            self.restart_discovery(group, now);
+        }
+        self.transfer.prepare_retry(group, &self.route, self.attempts.has_outstanding(), now);
+        self.write_request(group, now);
+        Step::Send
+    }
+
+    /// Resends a write under a new ID after the session was evicted. No earlier copy may still be applicable.
+    fn resend_in_new_session(&mut self, group: &Group, now: Instant) -> Step {
+        self.numbering.restart(random_id());
+        self.numbering.advance(RequestKind::Write);
+        self.transfer.renumber(group, self.numbering.current());
+        self.attempts.restart();
+        self.resend(group, now)
+    }
+
+    /// Sends what the upload or download has queued.
+    fn flush(&mut self, group: &Group, now: Instant) -> Step {
+        if self.transfer.write_block_requests(group, self.numbering.current(), now) {
+            Step::Send
+        } else if self.transfer.upload().is_some_and(Upload::has_output) {
+            self.write_request(group, now);
+            Step::Send
+        } else {
+            self.wait()
+        }
+    }
+
+    /// Encodes the next packets, and counts an attempt if they complete the request.
+    fn write_request(&mut self, group: &Group, now: Instant) {
+        self.attempts.has_response = false;
+        self.route.on_sent();
+        self.timer.cancel_probe();
+        if let Some(discovery) = &mut self.discovery {
+            discovery.on_request_sent(now);
+        }
+        let attempt = self.attempts.next_attempt();
+        if self.transfer.write_request(group, &self.route, self.numbering.current(), attempt) {
+            self.attempts.on_sent(self.route.stays_in_process());
+        }
+    }
+
+    /// Releases the state of the current request.
+    fn end(&mut self) {
+        (self.is_busy, self.discovery) = (false, None);
+        self.transfer.end(&self.route);
+        self.route.end();
+        self.timer.cancel_probe();
+    }
+
+    fn restart_discovery(&mut self, group: &Group, now: Instant) {
+        self.discovery = None;
+        if self.discovers && self.transfer.download().is_none() {
+            let is_chosen =
+                self.route.local.is_some() || group.reads_at().is_some() || self.attempts.has_response;
+            let target_is_guess = self.numbering.is_first_request() && !is_chosen;
+            self.discovery = Discovery::start(group, target_is_guess, self.timer.base_interval(), now);
+        }
+    }
+
+    fn query(&self) -> Option<(usize, &[u8])> {
+        self.discovery.as_ref()?.query()
+    }
+
+    /// Follows a new hint or queries the next member, if that is due. Returns whether there are packets to send.
+    fn discover(&mut self, group: &Group, now: Instant) -> bool {
+        if self.discovery.as_ref().is_none_or(|discovery| now < discovery.due()) {
+            return false;
+        }
+        let (id, local) = (self.id(), self.route.local);
+        self.follow_hint(group, now)
+            || self.discovery.as_mut().is_some_and(|discovery| discovery.write_query(group, id, local, now))
+    }
+
+    fn hinted_leader(&self, group: &Group) -> Option<usize> {
+        self.discovery.as_ref()?.hinted_leader(group)
+    }
+
+    fn follow_hint(&mut self, group: &Group, now: Instant) -> bool {
+        self.hinted_leader(group)
+            .is_some_and(|leader| leader != self.route.last_sent_to() && self.redirect(group, leader, now))
+    }
+
+    /// Returns the member to try when the current target does not serve the request.
+    fn next_target(&self, group: &Group) -> usize {
+        self.hinted_leader(group).unwrap_or_else(|| self.route.successor(group))
     }
 }
 

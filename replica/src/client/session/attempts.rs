@@ -4,6 +4,7 @@
 //! may deliver a duplicate at any later time.
 
 use crate::wire::cancellation::Cancellation;
+use crate::wire::message::Sack;
 
 /// The number of attempts that are tracked individually. Later ones never count as refused.
 const TRACKED_MAX: u16 = 63;
@@ -15,6 +16,11 @@ pub(super) struct Attempts {
     /// A bitmap of the attempts that have not been refused.
     outstanding: u64,
     has_left_process: bool,
+    last_refusal: Option<&'static str>,
+    /// A member has responded since the last transmission.
+    pub has_response: bool,
+    /// A leader has reported that the session is not in its client table.
+    pub is_evicted: bool,
 }
 
 impl Attempts {
@@ -34,10 +40,22 @@ impl Attempts {
     }
 
     /// Records that a replica refused an attempt. Zero identifies no attempt.
-    pub fn on_refused(&mut self, attempt: u16) {
+    pub fn on_refused(&mut self, attempt: u16, reason: &'static str) {
+        (self.has_response, self.last_refusal) = (true, Some(reason));
+        let attempt = attempt & !Sack::FLAG;
         if (1..=TRACKED_MAX).contains(&attempt) {
             self.outstanding &= !(1 << (attempt - 1));
         }
+    }
+
+    /// Returns why the request has not been served.
+    pub fn reason(&self) -> &'static str {
+        self.last_refusal.unwrap_or("no response")
+    }
+
+    /// Forgets the attempts of an evicted session, whose request is repeated in a new one.
+    pub fn restart(&mut self) {
+        *self = Self { last_refusal: self.last_refusal, has_response: self.has_response, ..Self::default() };
     }
 
     /// Returns whether any attempt has not been refused.
@@ -63,9 +81,9 @@ mod tests {
             let mut attempts = Attempts::default();
             (0..count).for_each(|_| attempts.on_sent(is_local));
             for attempt in 1..=count {
-                attempts.on_refused(attempt - 1);
+                attempts.on_refused(attempt - 1, "busy");
                 assert!(attempts.has_outstanding());
-                attempts.on_refused(attempt);
+                attempts.on_refused(attempt, "busy");
             }
             assert_eq!(attempts.is_settled(), is_settled);
         }

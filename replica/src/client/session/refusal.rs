@@ -9,13 +9,6 @@ use super::{Group, RequestError, Session, Step};
 use crate::wire::cancellation::Cancellation;
 use crate::wire::message::{ClientReply, ReplyStatus};
 
-/// A refused write whose cancellation is not confirmed yet.
-#[derive(Debug)]
-pub(super) struct Cancelling {
-    refusal: RequestError,
-    pub datagram: Vec<u8>,
-}
-
 impl<C> Session<C> {
     /// Handles a `BadRequest` or a `SessionUnknown`.
     pub(super) fn on_refusal(&mut self, group: &Group, reply: &ClientReply<'_>, now: Instant) -> Step {
@@ -25,42 +18,41 @@ impl<C> Session<C> {
             false if is_evicted => (RequestError::SessionLost, "the session is unknown"),
             false => (RequestError::Refused, "it cannot decode the request"),
         };
-        self.record_refusal(reply.attempt, reason);
-        self.is_forgotten |= is_evicted && !self.is_read();
+        self.attempts.on_refused(reply.attempt, reason);
+        self.attempts.is_evicted |= is_evicted && !self.numbering.is_read();
 
         let is_confirmed = reply.result == Cancellation::CONFIRMED;
-        if let Some(cancelling) =
-            self.cancelling.take_if(|_| is_confirmed || reply.attempt == Cancellation::ATTEMPT)
+        if (is_confirmed || reply.attempt == Cancellation::ATTEMPT)
+            && let Some(first_refusal) = self.transfer.stop_cancelling()
         {
-            return match self.copies.has_outstanding() {
+            return match self.attempts.has_outstanding() {
                 // The leader's release cannot cancel, so the session retries the write.
-                true if !is_confirmed => Step::Wait(self.resend_at()),
+                true if !is_confirmed => self.wait(),
                 true if is_evicted => {
                     self.renew();
                     Step::Failed(RequestError::SessionLost)
                 }
-                _ => self.conclude(group, cancelling.refusal, now),
+                _ => self.conclude(group, first_refusal, now),
             };
         }
-        if self.is_read() || self.is_kept {
+        if self.numbering.is_read() || self.numbering.has_ticket {
             // A ticket stays valid for a retry, and its caller treats the outcome as unknown. Another leader may know the session.
-            let waits = is_evicted || !self.is_read() && self.copies.has_outstanding();
-            return if waits { Step::Wait(self.resend_at()) } else { self.conclude(group, refusal, now) };
+            let waits = is_evicted || !self.numbering.is_read() && self.attempts.has_outstanding();
+            return if waits { self.wait() } else { self.conclude(group, refusal, now) };
         }
-        if self.copies.is_settled() {
+        if self.attempts.is_settled() {
             return self.conclude(group, refusal, now);
         }
-        if self.cancelling.is_some() {
-            return Step::Wait(self.resend_at());
+        if self.transfer.is_cancelling() {
+            return self.wait();
         }
-        (self.cancelling, self.pause) =
-            (Some(Box::new(Cancelling { refusal, datagram: Vec::new() })), self.retry);
-        self.tries = 0;
-        self.send(group, now)
+        self.transfer.start_cancelling(refusal);
+        self.timer.reset_tries();
+        self.resend(group, now)
     }
 
     fn conclude(&mut self, group: &Group, refusal: RequestError, now: Instant) -> Step {
-        self.cancelling = None;
+        self.transfer.stop_cancelling();
         if refusal == RequestError::SessionLost {
             return self.resend_in_new_session(group, now);
         }

@@ -2,104 +2,71 @@
 
 use std::time::Instant;
 
-use super::download::Download;
-use super::flow::Path;
+use super::discovery::record_hint;
+use super::upload::Progress;
 use super::{Group, RequestError, Session, Step};
 use crate::core::large::RESULT_BYTES_MAX;
-use crate::wire::message::{ClientReply, FragmentAck, Packet, ReplyStatus, Sack};
+use crate::wire::message::{ClientReply, Fragment, FragmentAck, Packet, ReplyStatus, Sack};
 
 impl<C> Session<C> {
     /// Handles a packet. Packets for other sessions or older requests are ignored.
     pub fn on_packet(&mut self, group: &Group, packet: &Packet<'_>, now: Instant) -> Step {
         match packet {
             Packet::Reply(reply) => self.on_reply(group, reply, now),
-            Packet::Have(have) if self.is_current(have.client, have.request) => {
-                self.on_ack(group, None, &Sack { received: have.have, ..Sack::default() }, now)
+            Packet::Have(ack) if self.is_current(ack.client, ack.request) => {
+                self.on_ack(group, None, &Sack { received: ack.have, ..Sack::default() }, now)
             }
-            Packet::Part(part) if self.is_current(part.client, part.request) => match Sack::parse(part) {
-                Some((sender, sack)) => self.on_ack(group, Some(sender.index()), &sack, now),
-                None => self.on_fragment(group, part, now),
-            },
-            _ => Step::Wait(self.resend_at()),
+            Packet::Part(fragment) if self.is_current(fragment.client, fragment.request) => {
+                match Sack::parse(fragment) {
+                    Some((sender, sack)) => self.on_ack(group, Some(sender.index()), &sack, now),
+                    None => self.on_fragment(group, fragment, now),
+                }
+            }
+            _ => self.wait(),
         }
     }
 
     fn is_current(&self, client: u64, request: u64) -> bool {
-        self.busy && client == self.id && request == self.request
+        self.is_busy && (client, request) == self.numbering.current()
     }
 
     /// Handles a reply. Replies to other sessions or older requests are ignored.
     pub fn on_reply(&mut self, group: &Group, reply: &ClientReply<'_>, now: Instant) -> Step {
-        if (reply.client, reply.request) == (self.id, FragmentAck::LEADER_QUERY) {
-            return self.on_hint(group, reply, now);
+        if (reply.client, reply.request) == (self.id(), FragmentAck::LEADER_QUERY) {
+            let is_redirected = record_hint(group, reply, now) && self.follow_hint(group, now);
+            return if is_redirected { Step::Send } else { self.wait() };
         }
         if !self.is_current(reply.client, reply.request) {
-            return Step::Wait(self.resend_at());
+            return self.wait();
         }
+        let leader = reply.leader.index();
         // A redirect to the current target answers an earlier copy, and does not concern the transfer.
-        if reply.status != ReplyStatus::NotLeader || reply.leader.index() != self.target {
-            self.pause_upload();
-            self.download.take_if(|_| reply.status != ReplyStatus::Large);
+        if reply.status != ReplyStatus::NotLeader || leader != self.route.target() {
+            self.transfer.pause_upload();
+            if reply.status != ReplyStatus::Large {
+                self.transfer.abort_download();
+            }
         }
         match reply.status {
             ReplyStatus::Ok => {
-                self.measure(reply.leader.index(), now);
-                if self.tries > 1 && !self.is_read() && reply.leader.index() < group.members().len() {
+                self.timer.on_response(&self.route, leader, now);
+                if self.timer.tries() > 1 && !self.numbering.is_read() && leader < group.members().len() {
                     // A slow leader may respond after the session has moved to another member.
-                    self.target = reply.leader.index();
+                    self.route.set_target(leader);
                 }
                 self.end();
                 Step::Done
             }
-            ReplyStatus::Large => {
-                let large = reply.large().filter(|(bytes, _)| (1..=RESULT_BYTES_MAX).contains(bytes));
-                if let (Some((total_bytes, checksum)), None) = (large, &self.download) {
-                    // The responder holds the result, even if the session has moved to another member since.
-                    if reply.leader.index() < group.members().len() {
-                        self.turn_to(reply.leader.index());
-                    }
-                    let path = (!self.is_near()).then_some(Path::From(self.target));
-                    let prefix = self.prefix.take().map(|prefix| *prefix).unwrap_or_default();
-                    self.download =
-                        Some(Box::new(Download::new(group, total_bytes, checksum, path, prefix, now)));
-                    self.progress(group, now);
-                    return self.flush(group, now);
-                }
-                Step::Wait(self.resend_at())
-            }
-            ReplyStatus::NotLeader => {
-                self.record_refusal(reply.attempt, "there is no leader");
-                group.merge_addresses(reply.result);
-                let leader = reply.leader.index();
-                let is_newer_view = reply.view > self.led;
-                if is_newer_view {
-                    // A newer view is not part of a redirect loop.
-                    (self.led, self.redirects) = (reply.view, 0);
-                }
-                if leader < group.members().len()
-                    && self.download.is_none()
-                    && (is_newer_view || leader != self.asked || leader != self.target)
-                {
-                    self.turn_to(leader);
-                    self.redirects += 1;
-                    // Follow the redirect at once, but leave a redirect loop to the retry timer.
-                    if self.redirects <= group.members().len() as u32 {
-                        self.pause = self.retry;
-                        return self.send(group, now);
-                    }
-                }
-                Step::Wait(self.resend_at())
-            }
+            ReplyStatus::Large => self.on_large_result(group, reply, now),
+            ReplyStatus::NotLeader => self.on_redirect(group, reply, now),
             ReplyStatus::TryAgain => {
-                self.record_refusal(
-                    reply.attempt,
-                    match reply.result {
-                        ClientReply::BUSY => "too many requests are in flight",
-                        ClientReply::NO_QUORUM => "the leader cannot reach a quorum",
-                        _ => "there is no leader, or it is overloaded",
-                    },
-                );
-                Step::Wait(self.resend_at())
+                let reason = match reply.result {
+                    ClientReply::BUSY => "too many requests are in flight",
+                    ClientReply::NO_QUORUM => "the leader cannot reach a quorum",
+                    _ => "there is no leader, or it is overloaded",
+                };
+                self.attempts.on_refused(reply.attempt, reason);
+                self.wait()
             }
             ReplyStatus::BadRequest | ReplyStatus::SessionUnknown => self.on_refusal(group, reply, now),
             ReplyStatus::Stale => {
@@ -109,9 +76,78 @@ impl<C> Session<C> {
         }
     }
 
-    pub(super) fn record_refusal(&mut self, attempt: u16, reason: &'static str) {
-        self.heard = true;
-        self.copies.on_refused(attempt & !Sack::FLAG);
-        self.reason = reason;
+    fn on_large_result(&mut self, group: &Group, reply: &ClientReply<'_>, now: Instant) -> Step {
+        let (Some((bytes @ 1..=RESULT_BYTES_MAX, checksum)), None) =
+            (reply.large(), self.transfer.download())
+        else {
+            return self.wait();
+        };
+        // The responder holds the result, even if the session has moved to another member since.
+        if reply.leader.index() < group.members().len() {
+            self.route.set_leader(reply.leader.index());
+        }
+        self.transfer.start_download(group, &self.route, bytes, checksum, now);
+        self.on_progress(group, now);
+        self.flush(group, now)
+    }
+
+    fn on_redirect(&mut self, group: &Group, reply: &ClientReply<'_>, now: Instant) -> Step {
+        self.attempts.on_refused(reply.attempt, "there is no leader");
+        group.merge_addresses(reply.result);
+        let leader = reply.leader.index();
+        let is_new = self.route.on_redirect(leader, reply.view);
+        if is_new && leader < group.members().len() && self.transfer.download().is_none() {
+            self.transfer.pause_upload();
+            if self.route.follow_redirect(group, leader) {
+                self.timer.reset_backoff();
+                return self.resend(group, now);
+            }
+        }
+        self.wait()
+    }
+
+    /// Handles an ack for the command. Only a selective one names its `sender`.
+    pub(super) fn on_ack(&mut self, group: &Group, sender: Option<usize>, sack: &Sack, now: Instant) -> Step {
+        let target = self.route.target();
+        let member = sender.unwrap_or(target);
+        let Some(upload) = self.transfer.active_upload().filter(|upload| upload.expects(member, target))
+        else {
+            return self.wait();
+        };
+        self.attempts.has_response = true;
+        self.route.set_target(member);
+        // Without selective acks, only a retry repairs a lost window, so its interval follows each round trip.
+        let sent_at = upload.active_at().filter(|_| sender.is_none() && self.timer.tries() == 1);
+        match upload.on_ack(group, member, sack, sender.is_some(), now) {
+            Progress::Cumulative => {
+                if let Some(at) = sent_at {
+                    self.timer.set_round_trip(group, now - at);
+                }
+                self.on_progress(group, now);
+            }
+            // The retries still count, because a path MTU black hole lets the short last fragment through.
+            Progress::Selective => self.timer.postpone(group, now),
+            Progress::None if upload.has_output() => self.timer.postpone(group, now),
+            Progress::None => {}
+        }
+        self.flush(group, now)
+    }
+
+    fn on_fragment(&mut self, group: &Group, fragment: &Fragment<'_>, now: Instant) -> Step {
+        if self.transfer.on_fragment(group, fragment, now) {
+            self.on_progress(group, now);
+        }
+        // After a checksum mismatch, the next retry reads again.
+        if self.transfer.finish_download() {
+            self.end();
+            return Step::Done;
+        }
+        self.flush(group, now)
+    }
+
+    fn on_progress(&mut self, group: &Group, now: Instant) {
+        self.timer.on_progress(group, &self.route, self.transfer.retransmit_at(), now);
+        self.route.on_progress();
+        self.restart_discovery(group, now);
     }
 }

@@ -1,10 +1,10 @@
 //! Tests of a session's retries, redirects and outcomes.
 
-use super::cutting::MIN_MTU_REQUESTS;
+use super::transfer::MIN_MTU_REQUESTS;
 use super::*;
 use crate::config::ClusterConfig;
-use crate::wire::message::{ClientReply, ReplyStatus};
-use crate::wire::message::{Fragment, FragmentAck};
+use crate::wire::cancellation::Cancellation;
+use crate::wire::message::{ClientReply, ClientRequest, Fragment, FragmentAck, READ, ReplyStatus};
 use electrode::abi::HEADER_BYTES;
 use electrode::types::{ReplicaId, View};
 use std::net::SocketAddr;

@@ -1,30 +1,214 @@
-//! Retry intervals that follow the measured response time.
+//! A request's timeout and retry timers, whose intervals follow the measured response time.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use electrode::flow::Rtt;
 
 use super::Group;
+use super::route::Route;
 
 /// A probe waits for at least this fraction of the configured retry interval.
 pub(super) const PROBE_DIVISOR: u32 = 16;
 /// A retry waits for at most this many round trips, unless the configured interval is longer.
-pub(super) const ROUND_TRIPS_MAX: u32 = 3;
+const ROUND_TRIPS_MAX: u32 = 3;
 /// Measurements leave room for this many intervals before the request's deadline.
 const INTERVALS_MIN: u32 = 4;
+
+#[derive(Debug)]
+pub(super) struct RetryTimer {
+    started: Instant,
+    /// How much of the timeout the request spent before it started.
+    pub queued: Duration,
+    is_read: bool,
+    retry_at: Instant,
+    /// The current retry interval, which backs off from `base_interval`.
+    interval: Duration,
+    base_interval: Duration,
+    /// The transmissions since the last progress, not counting probes.
+    tries: u32,
+    /// When a request that fits a datagram is repeated to the same member, before the first retry.
+    probe_at: Option<Instant>,
+    /// When the request started or was last resent after a refusal. `None` after the first response.
+    waits_since: Option<Instant>,
+    /// The response times of writes and of reads that cross the network.
+    response_times: [ResponseTime; 2],
+}
+
+impl RetryTimer {
+    pub fn new(now: Instant) -> Self {
+        Self {
+            started: now,
+            queued: Duration::ZERO,
+            is_read: false,
+            retry_at: now,
+            interval: Duration::ZERO,
+            base_interval: Duration::ZERO,
+            tries: 0,
+            probe_at: None,
+            waits_since: None,
+            response_times: Default::default(),
+        }
+    }
+
+    pub fn copy_response_times(&mut self, other: &Self) {
+        self.response_times = other.response_times;
+    }
+
+    pub fn started(&self) -> Instant {
+        self.started
+    }
+
+    pub fn tries(&self) -> u32 {
+        self.tries
+    }
+
+    pub fn waited(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.started) + self.queued
+    }
+
+    pub fn deadline(&self, group: &Group) -> Instant {
+        self.started + group.timeout().saturating_sub(self.queued)
+    }
+
+    /// Returns whether an attempt at this time leaves a retry interval for its response.
+    pub fn has_time_for_attempt(&self, group: &Group, at: Instant) -> bool {
+        at + group.retry() <= self.deadline(group)
+    }
+
+    pub fn is_retry_due(&self, now: Instant) -> bool {
+        now >= self.retry_at
+    }
+
+    /// Returns the time of the next probe, retransmission or retry.
+    pub fn next_at(&self, retransmit_at: Option<Instant>) -> Instant {
+        self.probe_at.or(retransmit_at).map_or(self.retry_at, |at| at.min(self.retry_at))
+    }
+
+    pub fn start(
+        &mut self,
+        group: &Group,
+        route: &Route,
+        is_read: bool,
+        retransmit_at: Option<Instant>,
+        now: Instant,
+    ) {
+        (self.started, self.waits_since, self.is_read, self.tries) = (now, Some(now), is_read, 1);
+        self.base_interval = if route.is_local() {
+            group.retry()
+        } else {
+            self.response_times[usize::from(is_read)].retry(group)
+        };
+        if let Some(at) = retransmit_at {
+            // The upload's path has been measured, perhaps by another session.
+            self.base_interval = self.base_interval.max(bounded(group, (at - now) * 2));
+        }
+        (self.interval, self.retry_at) = (self.base_interval, now + self.base_interval);
+        if self.queued + self.interval > group.timeout() {
+            self.postpone(group, now);
+        }
+    }
+
+    pub fn schedule_first_probe(&mut self, group: &Group) {
+        if let Some(timeout) = self.response_times[usize::from(self.is_read)].probe(group) {
+            self.schedule_probe(group, self.started + timeout);
+        }
+    }
+
+    /// Makes each interval twice as long as all before it.
+    pub fn schedule_next_probe(&mut self, group: &Group, now: Instant) {
+        self.schedule_probe(group, now + 2 * now.saturating_duration_since(self.started));
+    }
+
+    fn schedule_probe(&mut self, group: &Group, at: Instant) {
+        self.probe_at = (at < self.retry_at && self.has_time_for_attempt(group, at)).then_some(at);
+    }
+
+    pub fn take_due_probe(&mut self, now: Instant) -> bool {
+        self.probe_at.take_if(|at| now >= *at).is_some() && now < self.retry_at
+    }
+
+    pub fn cancel_probe(&mut self) {
+        self.probe_at = None;
+    }
+
+    pub fn postpone(&mut self, group: &Group, now: Instant) {
+        self.retry_at = (now + self.interval).min(self.deadline(group)).max(now);
+    }
+
+    pub fn stop_retrying(&mut self, group: &Group) {
+        self.retry_at = self.deadline(group);
+    }
+
+    pub fn reset_backoff(&mut self) {
+        self.interval = self.base_interval;
+    }
+
+    /// Makes the next transmission count as the first.
+    pub fn reset_tries(&mut self) {
+        self.tries = 0;
+        self.reset_backoff();
+    }
+
+    /// Counts a retry, and schedules the next one with exponential backoff.
+    pub fn on_retry(&mut self, group: &Group, follows_response: bool, now: Instant) {
+        self.tries += 1;
+        if follows_response {
+            self.waits_since = self.waits_since.and(Some(now));
+        }
+        self.postpone(group, now);
+        self.interval = (self.interval * 2).min(group.retry() * 8).max(self.base_interval);
+    }
+
+    /// Records the first response to a request that crossed the network. Returns when the wait for it began.
+    ///
+    /// Time spent on an unreachable member is not sampled. It is a multiple of the retry interval, which
+    /// would then grow with every request.
+    pub fn on_response(&mut self, route: &Route, leader: usize, now: Instant) -> Option<Instant> {
+        let since = self.waits_since.take().filter(|_| !route.is_local())?;
+        if [leader, route.target()].contains(&route.first_sent_to()) {
+            self.response_times[usize::from(self.is_read)].record(now - self.started, self.tries > 1);
+        }
+        Some(since)
+    }
+
+    pub fn set_round_trip(&mut self, group: &Group, round_trip: Duration) {
+        self.base_interval = bounded(group, round_trip * ROUND_TRIPS_MAX);
+    }
+
+    /// Restarts the retries after an upload or download has advanced.
+    pub fn on_progress(
+        &mut self,
+        group: &Group,
+        route: &Route,
+        retransmit_at: Option<Instant>,
+        now: Instant,
+    ) {
+        // The retry must not preempt the flow's own recovery, even if a queue builds up during the transfer.
+        let first_response = self.on_response(route, route.target(), now).map(|since| now - since);
+        if let Some(round_trip) = first_response.max(retransmit_at.map(|at| at - now)) {
+            self.base_interval = self.base_interval.max(bounded(group, round_trip * ROUND_TRIPS_MAX));
+        }
+        (self.tries, self.probe_at, self.interval) = (1, None, self.base_interval);
+        self.postpone(group, now);
+    }
+
+    pub fn base_interval(&self) -> Duration {
+        self.base_interval
+    }
+}
 
 /// The time to the first response, for either reads or writes.
 ///
 /// A reply does not tell which copy it answers, so the time of a retried request may include a failover. The interval therefore
 /// grows only if several responses in a row were slow, and one fast response restores it.
 #[derive(Copy, Clone, Debug, Default)]
-pub(super) struct ResponseTime {
+struct ResponseTime {
     rtt: Rtt,
     recent_ns: [u64; 3],
 }
 
 impl ResponseTime {
-    pub fn record(&mut self, elapsed: Duration, was_retried: bool) {
+    fn record(&mut self, elapsed: Duration, was_retried: bool) {
         let ns = elapsed.as_nanos() as u64;
         self.recent_ns = [ns, self.recent_ns[0], self.recent_ns[1]];
         if !was_retried || ns / u64::from(ROUND_TRIPS_MAX) <= self.shortest_ns() {
@@ -37,13 +221,13 @@ impl ResponseTime {
     }
 
     /// Returns when to repeat a request to the same member, if that is sooner than the configured retry.
-    pub fn probe(&self, group: &Group) -> Option<Duration> {
+    fn probe(&self, group: &Group) -> Option<Duration> {
         let timeout = Duration::from_nanos(self.rtt.timeout_ns()?);
         (timeout < group.retry()).then(|| timeout.max(group.retry() / PROBE_DIVISOR))
     }
 
     /// Returns the first retry interval.
-    pub fn retry(&self, group: &Group) -> Duration {
+    fn retry(&self, group: &Group) -> Duration {
         let shortest = self.shortest_ns();
         let timeout = self.rtt.timeout_ns().unwrap_or(0).max(shortest.saturating_add(shortest / 2));
         bounded(group, Duration::from_nanos(timeout.min(shortest.saturating_mul(ROUND_TRIPS_MAX.into()))))
@@ -51,7 +235,7 @@ impl ResponseTime {
 }
 
 /// Keeps a measured retry interval within what the configuration allows.
-pub(super) fn bounded(group: &Group, interval: Duration) -> Duration {
+fn bounded(group: &Group, interval: Duration) -> Duration {
     if interval <= group.retry() {
         return group.retry();
     }

@@ -1,96 +1,258 @@
-//! Drives the upload of a large command and the download of a large result.
+//! Encodes a session's request into datagrams, and reassembles a large result.
+//!
+//! A command that does not fit a datagram is uploaded in fragments, and cannot be applied until the last one is
+//! sent. A large result is downloaded in blocks. If the leader no longer has it, the session repeats the request.
 
 use std::time::Instant;
 
-use super::timer::{ROUND_TRIPS_MAX, bounded};
-use super::upload::Progress;
-use super::{Group, Session, Step};
-use crate::wire::message::{Fragment, Sack};
+use electrode::abi::HEADER_BYTES;
 
-impl<C> Session<C> {
-    /// Handles an ack for the command. Only a selective one names its `sender`.
-    pub(super) fn on_ack(&mut self, group: &Group, sender: Option<usize>, sack: &Sack, now: Instant) -> Step {
-        let member = sender.unwrap_or(self.target);
-        let upload = self.upload.as_mut().filter(|upload| upload.expects(member, self.target));
-        let (Some(upload), None, None) = (upload, &self.download, &self.cancelling) else {
-            return Step::Wait(self.resend_at());
-        };
-        (self.heard, self.target) = (true, member);
-        // Without selective acks, only a retry repairs a lost window, so its interval follows each round trip.
-        let sent_at = upload.active_at().filter(|_| sender.is_none() && self.tries == 1);
-        match upload.on_ack(group, member, sack, sender.is_some(), now) {
-            Progress::Cumulative => {
-                if let Some(at) = sent_at {
-                    self.retry = bounded(group, (now - at) * ROUND_TRIPS_MAX);
-                }
-                self.progress(group, now);
-            }
-            // The retries still count, because a path MTU black hole lets the short last fragment through.
-            Progress::Selective => self.postpone_retry(group, now),
-            Progress::None if upload.has_output() => self.postpone_retry(group, now),
-            Progress::None => {}
+use super::download::{Download, Prefix};
+use super::flow::Path;
+use super::route::Route;
+use super::upload::Upload;
+use super::{Group, MIN_MTU_PAYLOAD_BYTES, RequestError};
+use crate::client::packets::Packets;
+use crate::wire::cancellation::Cancellation;
+use crate::wire::message::{ClientRequest, Fragment, Packet, WINDOW_FRAGMENTS, part_bytes_max};
+
+/// The longest command or fragment in one packet to the member in this process.
+const LOCAL_PACKET_BYTES_MAX: usize = 16 * 1024;
+/// The number of requests that use the minimum MTU after a suspected path MTU black hole.
+pub(super) const MIN_MTU_REQUESTS: u32 = 1000;
+
+/// A refused write whose cancellation is not confirmed yet.
+#[derive(Debug)]
+struct Cancelling {
+    refusal: RequestError,
+    datagram: Vec<u8>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Transfer {
+    /// The request, if it fits a datagram.
+    packet: Vec<u8>,
+    /// The authenticated or encrypted copy of `packet`. Empty if there is no key.
+    sealed: Vec<u8>,
+    /// The request was left unencrypted for the member in this process, so it must not go to another.
+    must_stay_local: bool,
+    /// The next packets of the upload or download.
+    burst: Packets,
+    upload: Option<Box<Upload>>,
+    download: Option<Box<Download>>,
+    /// The received bytes of a download that timed out.
+    prefix: Option<Box<Prefix>>,
+    cancelling: Option<Box<Cancelling>>,
+    min_mtu_requests: u32,
+    /// Bytes that the caller puts in front of each packet of the request.
+    pub headroom: usize,
+    /// The result of a completed download.
+    pub result: Vec<u8>,
+}
+
+impl Transfer {
+    pub fn start(
+        &mut self,
+        group: &Group,
+        route: &Route,
+        (client, request): (u64, u64),
+        command: &[u8],
+        now: Instant,
+    ) {
+        self.result = Vec::new();
+        self.min_mtu_requests = self.min_mtu_requests.saturating_sub(1);
+        let is_local = route.is_local();
+        let payload_bytes = if is_local { LOCAL_PACKET_BYTES_MAX } else { self.payload_bytes(group) };
+        if command.len() <= if is_local { payload_bytes } else { part_bytes_max(payload_bytes) } {
+            group.prepare_request(&ClientRequest { client, request, attempt: 0, command }, &mut self.packet);
+        } else {
+            let upload = Upload::new(command, payload_bytes, route.target());
+            self.upload.insert(Box::new(upload)).start(group, !is_local, now);
         }
-        self.flush(group, now)
     }
 
-    /// Handles a fragment of the result.
-    pub(super) fn on_fragment(&mut self, group: &Group, fragment: &Fragment<'_>, now: Instant) -> Step {
-        if self.download.as_mut().is_some_and(|download| download.add(group, fragment, now)) {
-            self.progress(group, now);
-        }
-        // After a checksum mismatch, the next retry reads again.
-        if let Some(download) = self.download.take_if(|download| download.is_complete())
-            && let Some(result) = download.into_result()
+    fn payload_bytes(&self, group: &Group) -> usize {
+        group.payload_bytes(self.min_mtu_requests > 0) - self.headroom
+    }
+
+    /// Gives the encoded request a new session ID and number.
+    pub fn renumber(&mut self, group: &Group, (client, request): (u64, u64)) {
+        if self.upload.is_none()
+            && let Ok(Packet::Request(old)) = Packet::parse(&self.packet[HEADER_BYTES..])
         {
-            self.pulled = result;
-            self.end();
-            return Step::Done;
+            let command = &old.command.to_vec();
+            group.prepare_request(&ClientRequest { client, request, attempt: 0, command }, &mut self.packet);
         }
-        self.flush(group, now)
     }
 
-    /// When to call [`Self::retransmit`].
-    pub(super) fn retransmit_at(&self) -> Option<Instant> {
+    /// Returns the datagrams to send. A leader `query` takes their place.
+    pub fn packets<'a>(
+        &'a self,
+        route: &Route,
+        query: Option<&'a [u8]>,
+    ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let single = query.or_else(|| match &self.cancelling {
+            _ if self.download.is_some() => None,
+            _ if self.must_stay_local && !route.is_local() => Some(&[][..]),
+            Some(cancelling) => Some(&cancelling.datagram[..]),
+            None if self.upload.is_some() => None,
+            None => Some(if self.sealed.is_empty() { &self.packet[..] } else { &self.sealed[..] }),
+        });
+        let burst = self.burst.iter().take_while(move |_| single.is_none()).map(|(_, packet)| packet);
+        single.filter(|packet| !packet.is_empty()).into_iter().chain(burst)
+    }
+
+    /// Encodes the request's next packets. Returns whether they can complete the command.
+    pub fn write_request(&mut self, group: &Group, route: &Route, id: (u64, u64), attempt: u16) -> bool {
+        let is_local = route.is_local();
+        self.must_stay_local = is_local && group.encrypts();
+        if let Some(Cancelling { datagram, .. }) = self.cancelling.as_deref_mut() {
+            datagram.clear();
+            group.append(datagram, is_local, |out| Cancellation::request(id.0, id.1).encode(out));
+            return false;
+        }
+        if let Some(upload) = &mut self.upload {
+            return upload.write(group, id, attempt, is_local, &mut self.burst);
+        }
+        ClientRequest::set_attempt(&mut self.packet[HEADER_BYTES..], attempt);
+        group.seal_copy(&self.packet, is_local, &mut self.sealed);
+        true
+    }
+
+    /// Prepares to send the request again. It may have been encoded for the local member, in longer packets.
+    pub fn prepare_retry(&mut self, group: &Group, route: &Route, in_doubt: bool, now: Instant) {
+        if !route.is_local() {
+            self.limit_payload(route, self.payload_bytes(group));
+        }
+        if let Some(upload) = self.upload.as_mut().filter(|_| self.cancelling.is_none()) {
+            upload.retry(group, route.target(), in_doubt, now);
+        }
+    }
+
+    /// Shortens the datagrams of this request and the next ones, in case the path silently drops long ones.
+    pub fn fall_back_to_min_mtu(&mut self, group: &Group, route: &Route) {
+        if !self.upload().is_some_and(Upload::is_delivered)
+            && self.limit_payload(route, group.payload_bytes(true) - self.headroom)
+        {
+            self.min_mtu_requests = MIN_MTU_REQUESTS;
+        }
+    }
+
+    /// Returns whether the request had longer payloads.
+    fn limit_payload(&mut self, route: &Route, payload_bytes: usize) -> bool {
+        if let Some(upload) = &mut self.upload {
+            return upload.limit_payload(payload_bytes);
+        }
+        if self.packet.len() > HEADER_BYTES + payload_bytes
+            && let Ok(Packet::Request(request)) = Packet::parse(&self.packet[HEADER_BYTES..])
+        {
+            self.upload = Some(Box::new(Upload::new(request.command, payload_bytes, route.target())));
+        }
+        self.upload.is_some()
+    }
+
+    pub fn upload(&self) -> Option<&Upload> {
+        self.upload.as_deref()
+    }
+
+    /// Returns the upload, unless a download or a cancellation has superseded it.
+    pub fn active_upload(&mut self) -> Option<&mut Upload> {
+        self.upload.as_deref_mut().filter(|_| self.download.is_none() && self.cancelling.is_none())
+    }
+
+    pub fn pause_upload(&mut self) {
+        if let Some(upload) = &mut self.upload {
+            upload.pause();
+        }
+    }
+
+    pub fn download(&self) -> Option<&Download> {
+        self.download.as_deref()
+    }
+
+    pub fn start_download(
+        &mut self,
+        group: &Group,
+        route: &Route,
+        bytes: usize,
+        checksum: u64,
+        now: Instant,
+    ) {
+        let path = (!route.is_local()).then_some(Path::From(route.target()));
+        let prefix = self.prefix.take().map(|prefix| *prefix).unwrap_or_default();
+        self.download = Some(Box::new(Download::new(group, bytes, checksum, path, prefix, now)));
+    }
+
+    /// Encodes the download's queued requests. Returns whether there were any.
+    pub fn write_block_requests(&mut self, group: &Group, id: (u64, u64), now: Instant) -> bool {
+        let Some(download) = self.download.as_mut().filter(|download| download.has_output()) else {
+            return false;
+        };
+        download.write(group, id, now, &mut self.burst);
+        true
+    }
+
+    /// Returns whether the fragment adds to the result.
+    pub fn on_fragment(&mut self, group: &Group, fragment: &Fragment<'_>, now: Instant) -> bool {
+        self.download.as_mut().is_some_and(|download| download.add(group, fragment, now))
+    }
+
+    /// Ends the download if it is complete. Returns whether that produced a result with the right checksum.
+    pub fn finish_download(&mut self) -> bool {
+        let download = self.download.take_if(|download| download.is_complete());
+        let Some(result) = download.and_then(|download| download.into_result()) else { return false };
+        self.result = result;
+        true
+    }
+
+    /// Retries a download once, and gives it up at the next timeout. Returns whether it continues.
+    pub fn retry_download(&mut self) -> bool {
+        if let Some(download) = self.download.take_if(|download| !download.retry()) {
+            self.prefix = Some(Box::new(download.into_prefix()));
+        }
+        self.download.is_some()
+    }
+
+    pub fn abort_download(&mut self) {
+        self.download = None;
+    }
+
+    /// Sends a cancellation instead of the request from now on.
+    pub fn start_cancelling(&mut self, refusal: RequestError) {
+        self.cancelling = Some(Box::new(Cancelling { refusal, datagram: Vec::new() }));
+    }
+
+    pub fn is_cancelling(&self) -> bool {
+        self.cancelling.is_some()
+    }
+
+    /// Returns the refusal that started the cancellation.
+    pub fn stop_cancelling(&mut self) -> Option<RequestError> {
+        self.cancelling.take().map(|cancelling| cancelling.refusal)
+    }
+
+    /// Returns when to call [`Self::retransmit`].
+    pub fn retransmit_at(&self) -> Option<Instant> {
         match &self.download {
             Some(download) => download.deadline(),
             None => self.upload.as_ref()?.deadline(),
         }
     }
 
-    pub(super) fn retransmit(&mut self, group: &Group, now: Instant) -> Step {
+    pub fn retransmit(&mut self, group: &Group, now: Instant) {
         if let Some(download) = &mut self.download {
             download.poll(group, now);
         } else if let Some(upload) = &mut self.upload {
             upload.on_deadline(group, now);
         }
-        self.flush(group, now)
     }
 
-    /// Sends what the transfer has queued.
-    pub(super) fn flush(&mut self, group: &Group, now: Instant) -> Step {
-        if let Some(download) = self.download.as_mut().filter(|download| download.has_output()) {
-            download.write(group, (self.id, self.request), now, &mut self.burst);
-        } else if self.upload.as_ref().is_some_and(|upload| upload.has_output()) {
-            self.write_packets(group, now);
-        } else {
-            return Step::Wait(self.resend_at());
+    pub fn end(&mut self, route: &Route) {
+        if self.upload.take().is_some() {
+            // An idle session keeps only enough memory for an initial window.
+            let packet_bytes = if route.is_local() { LOCAL_PACKET_BYTES_MAX } else { MIN_MTU_PAYLOAD_BYTES };
+            self.burst.clear_to(2 * WINDOW_FRAGMENTS * packet_bytes);
         }
-        Step::Send
-    }
-
-    /// The transfer has advanced, so the retries start afresh.
-    pub(super) fn progress(&mut self, group: &Group, now: Instant) {
-        // The retry must not preempt the flow's own recovery, even if a queue builds up during the transfer.
-        let first_response = self.measure(self.target, now).map(|since| now - since);
-        if let Some(round_trip) = first_response.max(self.retransmit_at().map(|at| at - now)) {
-            self.retry = self.retry.max(bounded(group, round_trip * ROUND_TRIPS_MAX));
-        }
-        (self.tries, self.redirects, self.probe_at, self.pause) = (1, 0, None, self.retry);
-        self.restart_discovery(group, now);
-        self.postpone_retry(group, now);
-    }
-
-    pub(super) fn postpone_retry(&mut self, group: &Group, now: Instant) {
-        self.resend_at = (now + self.pause).min(self.deadline(group)).max(now);
+        (self.download, self.prefix, self.cancelling) = (None, None, None);
     }
 }

@@ -1,0 +1,56 @@
+//! A session's ID and request numbers.
+
+use crate::client::Ticket;
+use crate::machine::RequestKind;
+use crate::wire::message::{LOCAL, READ};
+
+#[derive(Debug, Default)]
+pub(super) struct Numbering {
+    session: u64,
+    request: u64,
+    writes: u64,
+    reads: u64,
+    pub has_local_reads: bool,
+    /// The caller holds the ID in a ticket, so a write must not be repeated under another one.
+    pub has_ticket: bool,
+}
+
+impl Numbering {
+    pub fn new(session: u64) -> Self {
+        Self { session, ..Self::default() }
+    }
+
+    pub fn from_ticket(ticket: Ticket) -> Self {
+        Self { writes: ticket.number - 1, has_ticket: true, ..Self::new(ticket.session) }
+    }
+
+    /// Returns the session ID and the number of the latest request.
+    pub fn current(&self) -> (u64, u64) {
+        (self.session, self.request)
+    }
+
+    pub fn is_read(&self) -> bool {
+        self.request & READ != 0
+    }
+
+    pub fn is_first_request(&self) -> bool {
+        self.writes + self.reads == 1
+    }
+
+    pub fn advance(&mut self, kind: RequestKind) {
+        self.request = match kind {
+            RequestKind::Read => {
+                self.reads += 1;
+                READ | self.reads | if self.has_local_reads { LOCAL } else { 0 }
+            }
+            RequestKind::Write => {
+                self.writes += 1;
+                self.writes
+            }
+        };
+    }
+
+    pub fn restart(&mut self, session: u64) {
+        *self = Self { session, request: 0, writes: 0, reads: 0, ..*self };
+    }
+}
