@@ -50,26 +50,16 @@ const TIME_MS: u64 = 1_700_000_000_000;
 ///
 /// ```
 /// # use electrode_replica::{App, At};
-/// # use serde::{Deserialize, Serialize};
-/// # use std::collections::BTreeMap;
-/// #
-/// # #[derive(Clone, Default, Serialize, Deserialize)]
-/// # struct Visits(BTreeMap<String, u64>);
-/// #
-/// # impl App for Visits {
-/// #     type Command = String;
-/// #     type Query = String;
+/// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// # struct Counter(u64);
+/// # impl App for Counter {
+/// #     type Command = u64;
+/// #     type Query = ();
 /// #     type Answer = u64;
-/// #     fn apply(&mut self, page: String, _: At) -> u64 {
-/// #         let seen = self.0.entry(page).or_default();
-/// #         *seen += 1;
-/// #         *seen
-/// #     }
-/// #     fn read(&self, page: String) -> u64 {
-/// #         self.0.get(&page).copied().unwrap_or(0)
-/// #     }
+/// #     fn apply(&mut self, n: u64, _: At) -> u64 { self.0 += n; self.0 }
+/// #     fn read(&self, _: ()) -> u64 { self.0 }
 /// # }
-/// electrode_replica::testing::assert_deterministic::<Visits>(["home", "news", "home"].map(String::from));
+/// electrode_replica::testing::assert_deterministic::<Counter>(1..=100);
 /// ```
 #[doc(alias = "deterministic")]
 #[track_caller]

@@ -48,7 +48,7 @@ type MakeWorkload<S> = dyn Fn(Vec<Invariant<S>>) -> Box<dyn Workload>;
 /// - the state machine panics, halts, rejects a request, or cannot restore its snapshot;
 /// - an [invariant](Self::invariant) does not hold.
 ///
-/// Encoded states are not compared, so a difference must show in a response or a digest; [`same`](super::same) compares them.
+/// Encoded states are not compared, so a difference must show in a response or a digest; [`assert_deterministic`](super::assert_deterministic) compares them.
 /// Responses that depend on the time given to [`StateMachine::read_at_time`] are not checked.
 ///
 /// # Examples

@@ -3,14 +3,14 @@
 use std::fs;
 use std::io::{self, Read};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use electrode_replica::{
     At, Backup, BackupError, BackupSource, Builder, Durability, Group, Halt, Image, LogState, Membership,
     Node, OpenError, RawNode, RecoveryError, RestoreError, Role, StateMachine, StorageError, Typed,
 };
 
-use super::{Visits, WAIT_LIMIT, wait_until};
+pub(super) use super::eventually;
+use super::{Site, Visits, WAIT_LIMIT, wait_until};
 
 /// A raw machine with a name. It appends every command, and accepts any image.
 #[derive(Debug)]
@@ -44,49 +44,13 @@ impl StateMachine for Tape {
     }
 }
 
-/// A group and a directory for its files.
-struct Site {
-    group: Group,
-    root: tempfile::TempDir,
-}
-
 impl Site {
-    fn new(members: u8, durability: Durability) -> Self {
-        let mut group = Group::loopback(members).unwrap();
-        group.durability = durability;
-        Self { group, root: tempfile::tempdir().unwrap() }
-    }
-
-    fn path(&self, name: impl ToString) -> PathBuf {
-        self.root.path().join(name.to_string())
-    }
-
-    fn app(&self, id: u8) -> Builder<Node<Visits>> {
-        Node::builder(self.group.clone(), id).data_dir(self.path(id)).timeout(WAIT_LIMIT)
-    }
-
     fn raw(&self, id: u8) -> Builder<RawNode> {
         RawNode::builder(self.group.clone(), id, tape).data_dir(self.path(id)).timeout(WAIT_LIMIT)
     }
 
     fn source(&self) -> BackupSource {
         eventually(|| BackupSource::group(&self.group))
-    }
-
-    fn wipe(&self, id: u8) {
-        fs::remove_dir_all(self.path(id)).unwrap();
-    }
-}
-
-#[track_caller]
-pub fn eventually<T, E: std::fmt::Debug>(mut attempt: impl FnMut() -> Result<T, E>) -> T {
-    let started = Instant::now();
-    loop {
-        match attempt() {
-            Ok(value) => return value,
-            Err(error) => assert!(started.elapsed() < WAIT_LIMIT, "{error:?}"),
-        }
-        std::thread::sleep(Duration::from_millis(10));
     }
 }
 

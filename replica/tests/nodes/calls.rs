@@ -10,8 +10,7 @@ use electrode_replica::{
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 
-use super::backup::eventually;
-use super::{Visits, WAIT_LIMIT, boxed};
+use super::{Visits, WAIT_LIMIT, boxed, eventually};
 
 fn sole_node(requests_max: usize) -> (Group, Node<Visits>) {
     let mut group = Group::loopback(1).unwrap();

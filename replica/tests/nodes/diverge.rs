@@ -1,16 +1,12 @@
 //! Members detect a non-deterministic command and name its op, without false alarms.
 
-use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::time::{Duration, Instant};
 
-use electrode_replica::node::config::Durability;
-use electrode_replica::{App, At, Group, Node, Notice, Role};
+use electrode_replica::{App, At, Durability, Node, Notice, Role};
 use serde::{Deserialize, Serialize};
 
-/// Longest wait for anything.
-const LIMIT: Duration = Duration::from_secs(60);
+use super::{Site, WAIT_LIMIT, wait_until};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Counter(u64);
@@ -19,7 +15,6 @@ struct Counter(u64);
 enum Command {
     Count,
     /// Responds with a process-wide counter, which differs between members.
-    #[serde(rename = "Misbehave")]
     Diverge,
 }
 
@@ -44,16 +39,9 @@ impl App for Counter {
     }
 }
 
-fn start(
-    group: &Group,
-    id: u8,
-    dir: &Path,
-    bootstrap: bool,
-    warnings: &Sender<(u8, String)>,
-) -> Node<Counter> {
+fn start(site: &Site, id: u8, bootstrap: bool, warnings: &Sender<(u8, String)>) -> Node<Counter> {
     let warnings = warnings.clone();
-    Node::builder(group.clone(), id)
-        .data_dir(dir.join(id.to_string()))
+    site.builder(id)
         .bootstrap(bootstrap)
         .notices(move |notice| {
             if let Notice::Warning(warning) = notice
@@ -73,14 +61,6 @@ fn count(nodes: &[Node<Counter>]) {
     }
 }
 
-fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let begin = Instant::now();
-    while !condition() {
-        assert!(begin.elapsed() < LIMIT, "waited in vain until {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
 /// Checks that each follower reports a non-deterministic command. A follower warns only once, so this also
 /// rules out earlier false alarms.
 fn assert_divergence_is_reported(nodes: &[Node<Counter>], warnings: &Receiver<(u8, String)>) {
@@ -88,8 +68,8 @@ fn assert_divergence_is_reported(nodes: &[Node<Counter>], warnings: &Receiver<(u
     count(nodes);
     let mut reporters = Vec::new();
     while reporters.len() < nodes.len() - 1 {
-        let (id, warning) = warnings.recv_timeout(LIMIT).expect("each follower compares");
-        assert!(warning.contains(&format!(", at op {op}:")), "replica {id}, not of op {op}: {warning}");
+        let (id, warning) = warnings.recv_timeout(WAIT_LIMIT).expect("each follower compares");
+        assert!(warning.contains(&format!(", at op {op}:")), "replica {id} does not name op {op}: {warning}");
         assert!(warning.contains(&format!("replica {id} diverged from its leader, replica ")), "{warning}");
         reporters.push(id);
     }
@@ -99,30 +79,18 @@ fn assert_divergence_is_reported(nodes: &[Node<Counter>], warnings: &Receiver<(u
     count(nodes);
 }
 
-#[test]
-fn divergence_warning_names_first_op() {
-    let (dir, (sender, warnings)) = (tempfile::tempdir().unwrap(), channel());
-    let group = Group::loopback(3).unwrap();
-    let nodes: Vec<_> = (0..3).map(|id| start(&group, id, dir.path(), true, &sender)).collect();
-    count(&nodes);
-    assert_divergence_is_reported(&nodes, &warnings);
-}
-
 /// The leader restarts, from its disk or from another member's snapshot.
 #[test]
-fn leader_restart_causes_no_false_alarm() {
+fn divergence_is_reported_and_leader_restart_is_not() {
     for durability in [Durability::Memory, Durability::Disk] {
-        let (dir, (sender, warnings)) = (tempfile::tempdir().unwrap(), channel());
-        let mut group = Group::loopback(3).unwrap();
-        group.durability = durability;
-        let mut nodes: Vec<_> = (0..3).map(|id| start(&group, id, dir.path(), true, &sender)).collect();
+        let (site, (sender, warnings)) = (Site::new(3, durability), channel());
+        let mut nodes: Vec<_> = (0..3).map(|id| start(&site, id, true, &sender)).collect();
         count(&nodes);
         let leader = nodes[0].status().leader.expect("a leader has just committed a write");
-        let killed = nodes.remove(leader.into());
-        drop(killed);
+        nodes.remove(leader.into());
         count(&nodes);
-        let restarted = start(&group, leader, dir.path(), false, &sender);
-        wait_until("it is back", || restarted.status().role == Role::Follower);
+        let restarted = start(&site, leader, false, &sender);
+        wait_until(&restarted, "it has rejoined", |status| status.role == Role::Follower);
         nodes.push(restarted);
         count(&nodes);
         assert_divergence_is_reported(&nodes, &warnings);

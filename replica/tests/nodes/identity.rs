@@ -4,9 +4,8 @@ use std::path::Path;
 
 use electrode::types::OpNumber;
 use electrode_replica::core::service::Service;
-use electrode_replica::node::config::Durability;
 use electrode_replica::storage::StorageError;
-use electrode_replica::{App, At, Group, Node, OpenError, Typed};
+use electrode_replica::{App, At, Durability, Group, Node, OpenError, Typed};
 use serde::{Deserialize, Serialize};
 
 use super::WAIT_LIMIT;

@@ -1,31 +1,11 @@
 //! Nodes in network namespaces, with the eBPF fast path.
 
-use std::collections::BTreeMap;
-
 use electrode::config::Backend;
 use electrode::fabric::{Fabric, FabricConfig, LinkFaults};
 use electrode_replica::node::key_file::edit::{self, Step};
-use electrode_replica::{App, At, Group, Node};
-use serde::{Deserialize, Serialize};
+use electrode_replica::{Group, Node};
 
-#[derive(Clone, Default, Serialize, Deserialize)]
-struct Visits(BTreeMap<String, u64>);
-
-impl App for Visits {
-    type Command = String;
-    type Query = String;
-    type Answer = u64;
-
-    fn apply(&mut self, page: String, _: At) -> u64 {
-        let seen = self.0.entry(page).or_default();
-        *seen += 1;
-        *seen
-    }
-
-    fn read(&self, page: String) -> u64 {
-        self.0.get(&page).copied().unwrap_or(0)
-    }
-}
+use super::Visits;
 
 /// Writes through every member, with authentication, 5 % packet loss and a leader failure.
 #[test]
@@ -100,7 +80,7 @@ fn a_backup_is_taken_and_restored_over_a_lossy_network() {
             fabric.host(id.into()).netns().run(|| builder.start()).unwrap().unwrap()
         });
         assert_eq!(nodes[0].write(page.clone()).wait(), Ok(number.into()));
-        let save = || crate::backup::eventually(|| nodes[0].admin().backup()).save(&file);
+        let save = || crate::eventually(|| nodes[0].admin().backup()).save(&file);
         fabric.host(0).netns().run(save).unwrap().unwrap();
     }
 }

@@ -3,10 +3,9 @@
 use std::time::{Duration, Instant};
 
 use electrode_replica::client::session::Session;
-use electrode_replica::node::config::Durability;
-use electrode_replica::{Group, Node, OpenError, RawNode, RequestKind, Role, Stopped, Typed};
+use electrode_replica::{Durability, Group, Node, OpenError, RawNode, RequestKind, Role, Stopped, Typed};
 
-use super::{Visits, WAIT_LIMIT, start, wait_until};
+use super::{Site, Visits, WAIT_LIMIT, start, wait_until};
 
 #[test]
 fn application_panic_stops_only_that_member() {
@@ -32,14 +31,9 @@ fn application_panic_stops_only_that_member() {
 
 #[test]
 fn status_reports_quorum_loss_and_recovery() {
-    let mut group = Group::loopback(3).unwrap();
     // In `memory` mode, the group would not survive the restart of two members.
-    group.durability = Durability::Disk;
-    let directory = tempfile::tempdir().unwrap();
-    let member = |id: u8, first| {
-        let node = Node::<Visits>::builder(group.clone(), id).data_dir(directory.path().join(id.to_string()));
-        node.bootstrap(first).start().unwrap()
-    };
+    let site = Site::new(3, Durability::Disk);
+    let member = |id, bootstrap| site.app(id).bootstrap(bootstrap).start().unwrap();
     let first = member(0, true);
     let others = [member(1, true), member(2, true)];
     assert_eq!(first.write("home".into()).wait(), Ok(1));
@@ -54,18 +48,9 @@ fn status_reports_quorum_loss_and_recovery() {
 
 #[test]
 fn disk_group_survives_full_restart() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut group = Group::loopback(3).unwrap();
-    group.durability = Durability::Disk;
-    let start_all = |bootstrap| {
-        let start_one = |id: u8| {
-            let dir = directory.path().join(id.to_string());
-            Node::<Visits>::builder(group.clone(), id).data_dir(dir).bootstrap(bootstrap).start().unwrap()
-        };
-        [start_one(0), start_one(1), start_one(2)]
-    };
+    let site = Site::new(3, Durability::Disk);
     for round in 0..3 {
-        let nodes = start_all(round == 0);
+        let nodes = [0, 1, 2].map(|id| site.app(id).bootstrap(round == 0).start().unwrap());
         for n in 1..=20 {
             assert_eq!(nodes[n % 3].write("home".into()).wait(), Ok((20 * round + n) as u64));
         }

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Instant;
 
-use electrode_replica::node::config::Durability;
-use electrode_replica::{Group, Node, Reason};
+use electrode_replica::{Durability, Group, Node, Reason};
 
-use super::{Visits, WAIT_LIMIT, wait_until};
+use super::{Site, Visits, WAIT_LIMIT, wait_until};
 
 const WRITES: u64 = 50;
 
+/// Retries without a pause, so that a read of a partly loaded state would show.
 fn first_successful_read(node: &Node<Visits>) -> u64 {
     let since = Instant::now();
     loop {
@@ -25,13 +25,8 @@ fn first_successful_read(node: &Node<Visits>) -> u64 {
 #[test]
 fn restarted_member_serves_reads_only_after_loading() {
     for durability in [Durability::Disk, Durability::Memory] {
-        let directory = tempfile::tempdir().unwrap();
-        let mut group = Group::loopback(3).unwrap();
-        group.durability = durability;
-        let start = |id: u8, bootstrap| {
-            let builder = Node::<Visits>::builder(group.clone(), id).bootstrap(bootstrap).timeout(WAIT_LIMIT);
-            builder.data_dir(directory.path().join(id.to_string())).start().unwrap()
-        };
+        let site = Site::new(3, durability);
+        let start = |id, bootstrap| site.app(id).bootstrap(bootstrap).start().unwrap();
         let mut nodes = vec![start(0, true)];
         assert_eq!(nodes[0].read_local("home".into()).wait(), Ok(0), "a new group has nothing to load");
         nodes.extend([start(1, true), start(2, true)]);

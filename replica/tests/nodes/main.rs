@@ -29,10 +29,13 @@ mod unknown_fields;
 mod upgrades;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use electrode_replica::{App, At, Builder, Group, Node, Notice, RawNode, Role, StateMachine, Status};
+use electrode_replica::{
+    App, At, Builder, Client, Durability, Group, Node, Notice, RawNode, Role, StateMachine, Status,
+};
 use serde::{Deserialize, Serialize};
 
 /// A generous limit for every wait.
@@ -60,6 +63,36 @@ impl App for Visits {
     }
 }
 
+/// A loopback group and a directory for its files.
+struct Site {
+    group: Group,
+    root: tempfile::TempDir,
+}
+
+impl Site {
+    fn new(members: u8, durability: Durability) -> Self {
+        let mut group = Group::loopback(members).unwrap();
+        group.durability = durability;
+        Self { group, root: tempfile::tempdir().unwrap() }
+    }
+
+    fn path(&self, name: impl ToString) -> PathBuf {
+        self.root.path().join(name.to_string())
+    }
+
+    fn builder<A: App>(&self, id: u8) -> Builder<Node<A>> {
+        Node::builder(self.group.clone(), id).data_dir(self.path(id)).timeout(WAIT_LIMIT)
+    }
+
+    fn app(&self, id: u8) -> Builder<Node<Visits>> {
+        self.builder(id)
+    }
+
+    fn wipe(&self, id: u8) {
+        std::fs::remove_dir_all(self.path(id)).unwrap();
+    }
+}
+
 /// The notices of one member.
 #[derive(Clone, Default)]
 struct Notices(Arc<Mutex<Vec<String>>>);
@@ -76,15 +109,13 @@ impl Notices {
 
     #[track_caller]
     fn expect(&self, text: &str) {
-        backup::eventually(|| {
-            self.contain(text).then_some(()).ok_or_else(|| (text, self.0.lock().unwrap().clone()))
-        });
+        eventually(|| self.contain(text).then_some(()).ok_or_else(|| (text, self.0.lock().unwrap().clone())));
     }
 }
 
 /// Transfers leadership until the member `id` has it.
 fn elect(nodes: &[RawNode], id: u8) {
-    backup::eventually(|| {
+    eventually(|| {
         let leader = nodes.iter().find(|node| node.status().role == Role::Leader).ok_or(None)?;
         if leader.status().id == id {
             Ok(())
@@ -107,28 +138,39 @@ fn start<A: App>(group: &Group) -> Vec<Node<A>> {
     (0..group.replicas.len() as u8).map(|id| Node::builder(group.clone(), id).start().unwrap()).collect()
 }
 
-/// Waits until a node's status satisfies a predicate.
-fn wait_until<A: App>(node: &Node<A>, what: &str, predicate: impl Fn(&Status) -> bool) -> Status {
-    let since = Instant::now();
+/// Repeats `attempt` until it succeeds.
+#[track_caller]
+fn eventually<T, E: std::fmt::Debug>(mut attempt: impl FnMut() -> Result<T, E>) -> T {
+    let started = Instant::now();
     loop {
-        let status = node.status();
-        if predicate(&status) {
-            return status;
+        match attempt() {
+            Ok(value) => return value,
+            Err(error) => assert!(started.elapsed() < WAIT_LIMIT, "{error:?}"),
         }
-        assert!(since.elapsed() < WAIT_LIMIT, "{what}: {status:?}");
-        std::thread::sleep(Duration::from_millis(5));
+        std::thread::sleep(Duration::from_millis(10));
     }
+}
+
+/// Waits until a node's status satisfies a predicate.
+#[track_caller]
+fn wait_until<A: App>(node: &Node<A>, what: &str, predicate: impl Fn(&Status) -> bool) -> Status {
+    eventually(|| {
+        Some(node.status()).filter(&predicate).ok_or_else(|| format!("{what}: {:?}", node.status()))
+    })
 }
 
 #[test]
 fn writes_apply_exactly_once_across_failover() {
-    let mut nodes = start::<Visits>(&Group::loopback(3).unwrap());
+    let group = Group::loopback(3).unwrap();
+    let (mut nodes, client) = (start::<Visits>(&group), Client::<Visits>::connect(&group).unwrap());
     for n in 1..=100 {
         assert_eq!(nodes[n % nodes.len()].write("home".into()).wait(), Ok(n as u64));
+        assert_eq!(client.write("remote".into()).wait(), Ok(n as u64));
         if n == 50 {
             let leader = nodes[0].status().leader.expect("a leader has just committed a write");
             nodes.retain(|node| node.status().id != leader);
         }
     }
     assert!(nodes.iter().all(|node| node.read("home".into()).wait() == Ok(100)));
+    assert_eq!(client.read("home".into()).wait(), Ok(100));
 }

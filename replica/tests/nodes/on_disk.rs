@@ -8,38 +8,22 @@ use electrode_replica::{
     OnDisk, OpenError, RawNode,
 };
 
-use super::WAIT_LIMIT;
-use super::backup::eventually;
+use super::{Site, WAIT_LIMIT, eventually};
 
 #[path = "../../src/machine/on_disk/file_counter.rs"]
 mod file_counter;
 use file_counter::FileCounter;
 
-struct Cluster {
-    group: Group,
-    root: tempfile::TempDir,
-}
-
-impl Cluster {
-    fn new(members: u8, durability: Durability) -> Self {
-        let mut group = Group::loopback(members).unwrap();
-        group.durability = durability;
-        Self { group, root: tempfile::tempdir().unwrap() }
-    }
-
-    fn path(&self, name: impl ToString) -> PathBuf {
-        self.root.path().join(name.to_string())
-    }
-
-    fn member(&self, id: u8) -> Builder<RawNode> {
+impl Site {
+    fn on_disk(&self, id: u8) -> Builder<RawNode> {
         RawNode::on_disk(self.group.clone(), id, FileCounter::open)
             .data_dir(self.path(id))
             .timeout(WAIT_LIMIT)
     }
 
-    fn start(&self, bootstrap: bool) -> Vec<RawNode> {
+    fn start_on_disk(&self, bootstrap: bool) -> Vec<RawNode> {
         (0..self.group.replicas.len() as u8)
-            .map(|id| self.member(id).bootstrap(bootstrap).start().unwrap())
+            .map(|id| self.on_disk(id).bootstrap(bootstrap).start().unwrap())
             .collect()
     }
 
@@ -86,25 +70,25 @@ fn applied_at(node: &RawNode, count: u64) -> u64 {
 
 #[test]
 fn restart_replays_only_missing_ops_and_answers_retries() {
-    let cluster = Cluster::new(1, Durability::Disk);
-    let node = cluster.start(true).remove(0);
-    cluster.fill(&node);
+    let site = Site::new(1, Durability::Disk);
+    let node = site.start_on_disk(true).remove(0);
+    site.fill(&node);
     let ticket = node.session(b"add".into()).wait().unwrap();
     let response = node.write_as(ticket, b"add".into()).wait();
     assert_eq!(node.inspect(|machine: &FileCounter| machine.snapshots.get()).wait(), Ok(0));
     drop(node);
-    let dir = cluster.sole_entry(0, "state-");
+    let dir = site.sole_entry(0, "state-");
     for loses_power in [false, true] {
         if loses_power {
             fs::copy(dir.join("synced"), dir.join("current")).unwrap();
         }
         let missing = 22 - FileCounter::open(&dir).unwrap().count();
-        let node = cluster.start(false).remove(0);
+        let node = site.start_on_disk(false).remove(0);
         assert_eq!(node.write_as(ticket, b"add".into()).wait(), response);
         assert_eq!((applied_at(&node, 22), missing > 0), (missing, loses_power));
     }
 
-    let refusal = || cluster.member(0).start().unwrap_err().to_string();
+    let refusal = || site.on_disk(0).start().unwrap_err().to_string();
     fs::write(dir.join("current"), "?").unwrap();
     assert!(refusal().contains("cannot open the state machine"), "{}", refusal());
     fs::remove_file(dir.join("current")).unwrap();
@@ -116,32 +100,32 @@ fn restart_replays_only_missing_ops_and_answers_retries() {
 #[test]
 fn a_replacement_keeps_one_directory_and_restarts_from_it() {
     // A restored group has no log of its first ops, so a replacement needs a snapshot.
-    let old = Cluster::new(1, Durability::Memory);
-    let node = old.start(true).remove(0);
+    let old = Site::new(1, Durability::Memory);
+    let node = old.start_on_disk(true).remove(0);
     (1..20).for_each(|_| _ = add(&node));
     eventually(|| node.admin().backup()).save(old.path("backup")).unwrap();
     for durability in [Durability::Disk, Durability::Memory] {
-        let cluster = Cluster::new(3, durability);
+        let site = Site::new(3, durability);
         let mut nodes =
-            Vec::from([0, 1, 2].map(|id| cluster.member(id).restore(old.path("backup")).start().unwrap()));
+            Vec::from([0, 1, 2].map(|id| site.on_disk(id).restore(old.path("backup")).start().unwrap()));
         let count = add(&nodes[0]);
         nodes.iter().for_each(|node| assert_eq!(applied_at(node, count), 1));
         nodes.pop();
-        fs::remove_dir_all(cluster.path(2)).unwrap();
+        site.wipe(2);
         for count in [21, 22] {
-            fs::create_dir_all(cluster.path("2/state-0000000000000007.new")).unwrap();
-            let node = cluster.member(2).replaces_lost(count == 21).start().unwrap();
+            fs::create_dir_all(site.path("2/state-0000000000000007.new")).unwrap();
+            let node = site.on_disk(2).replaces_lost(count == 21).start().unwrap();
             assert_eq!(add(&node), count);
             assert!(applied_at(&node, count) <= count - 20);
-            cluster.sole_entry(2, "state-");
+            site.sole_entry(2, "state-");
         }
     }
 }
 
 #[test]
 fn backups_of_a_group_and_of_a_directory_restore() {
-    let old = Cluster::new(1, Durability::Disk);
-    let node = old.start(true).remove(0);
+    let old = Site::new(1, Durability::Disk);
+    let node = old.start_on_disk(true).remove(0);
     old.fill(&node);
     eventually(|| node.admin().backup()).save(old.path("live")).unwrap();
     drop(node);
@@ -150,33 +134,33 @@ fn backups_of_a_group_and_of_a_directory_restore() {
     for file in ["live", "stopped"].map(|name| old.path(name)) {
         let loaded = Backup::open(&file).unwrap().load(old.temporary()).unwrap();
         assert_eq!(loaded.get().map(FileCounter::count), Some(20));
-        let new = Cluster::new(2, Durability::Disk);
-        let restore = |id| new.member(id).restore(&file).start().unwrap();
+        let new = Site::new(2, Durability::Disk);
+        let restore = |id| new.on_disk(id).restore(&file).start().unwrap();
         // An interrupted restore can be repeated.
         drop(restore(0));
         assert_eq!(add(&[0, 1].map(restore)[0]), 21);
-        assert_eq!(add(&new.start(false)[0]), 22);
+        assert_eq!(add(&new.start_on_disk(false)[0]), 22);
     }
     assert_eq!(fs::read_dir(old.path("scratch")).unwrap().count(), 0);
 }
 
 #[test]
 fn a_failed_commit_stops_the_member_and_loses_nothing() {
-    let cluster = Cluster::new(1, Durability::Disk);
-    let node = cluster.start(true).remove(0);
-    let blocker = cluster.sole_entry(0, "state-").join("current");
+    let site = Site::new(1, Durability::Disk);
+    let node = site.start_on_disk(true).remove(0);
+    let blocker = site.sole_entry(0, "state-").join("current");
     fs::create_dir(&blocker).unwrap();
     let _outcome = node.write(b"add".into()).wait();
     let cause = node.join().wait().unwrap_err().to_string();
     assert!(cause.contains("Is a directory"), "{cause}");
     fs::remove_dir(blocker).unwrap();
-    assert_eq!(add(&cluster.start(false)[0]), 2);
+    assert_eq!(add(&site.start_on_disk(false)[0]), 2);
 }
 
 #[test]
 fn unsupported_settings_are_refused() {
-    let cluster = Cluster::new(1, Durability::Process);
-    for builder in [cluster.member(0), RawNode::on_disk(Group::loopback(1).unwrap(), 0, FileCounter::open)] {
+    let site = Site::new(1, Durability::Process);
+    for builder in [site.on_disk(0), RawNode::on_disk(Group::loopback(1).unwrap(), 0, FileCounter::open)] {
         assert!(matches!(builder.bootstrap(true).start(), Err(OpenError::OnDiskSettings)));
     }
 }
@@ -185,29 +169,29 @@ fn unsupported_settings_are_refused() {
 #[test]
 fn a_temporary_machine_runs_in_the_simulator() {
     use electrode_replica::testing::{Request, Simulation};
-    let cluster = Cluster::new(1, Durability::Memory);
+    let site = Site::new(1, Durability::Memory);
     let generate = |rng: &mut fastrand::Rng| match rng.u8(0..3) {
         0 => Request::Read(b"count".to_vec()),
         1 => Request::Write(b"later".to_vec()),
         _ => Request::Write(b"add".to_vec()),
     };
-    let simulation = Simulation::raw(move || cluster.temporary(), generate);
+    let simulation = Simulation::raw(move || site.temporary(), generate);
     simulation.duration(std::time::Duration::from_millis(400)).run(0..electrode_testkit::by_tier(2, 10));
 }
 
 #[test]
 fn the_default_durability_warns_and_keeps_the_files() {
     for is_chosen in [false, true] {
-        let (mut cluster, notices) = (Cluster::new(1, Durability::Memory), super::Notices::default());
+        let (mut site, notices) = (Site::new(1, Durability::Memory), super::Notices::default());
         if is_chosen {
-            cluster.group.set_durability(Durability::Memory);
+            site.group.set_durability(Durability::Memory);
         }
-        let node = cluster.member(0).bootstrap(true).notices(notices.callback()).start().unwrap();
+        let node = site.on_disk(0).bootstrap(true).notices(notices.callback()).start().unwrap();
         assert_eq!((add(&node), notices.contain("no durability was chosen")), (1, !is_chosen));
         node.stop().wait().unwrap();
-        let dir = cluster.sole_entry(0, "state-");
+        let dir = site.sole_entry(0, "state-");
         // A sole member cannot fetch its state, so the files must outlast the attempt.
-        drop(cluster.member(0).start());
+        drop(site.on_disk(0).start());
         assert_eq!(FileCounter::open(&dir).unwrap().count(), 1);
     }
 }

@@ -26,20 +26,6 @@ impl App for Register {
 }
 
 #[test]
-fn requests_beyond_limit_are_queued() {
-    let group = Group::loopback(3).unwrap();
-    let nodes: Vec<Node<Visits>> =
-        (0..3).map(|id| Node::builder(group.clone(), id).requests_max(4).start().unwrap()).collect();
-    std::thread::scope(|scope| {
-        for writer in 0..30 {
-            let node = &nodes[writer % 3];
-            scope.spawn(move || (0..20).for_each(|_| assert!(node.write("home".into()).wait().is_ok())));
-        }
-    });
-    assert_eq!(nodes[2].read("home".into()).wait(), Ok(600), "each exactly once");
-}
-
-#[test]
 fn large_values_are_fragmented() {
     let nodes = start::<Register>(&Group::loopback(3).unwrap());
     for node in &nodes {
@@ -92,22 +78,6 @@ fn refused_write_does_not_affect_later_writes() {
         assert_eq!(client.write(good.clone()).wait(), Ok(vec![round]));
     }
     assert_eq!(nodes[1].read("home".into()).wait(), Ok(3));
-}
-
-#[test]
-fn remote_client_survives_failover() {
-    let group = Group::loopback(3).unwrap();
-    let mut nodes = start::<Visits>(&group);
-    let client = Client::<Visits>::connect(&group).unwrap();
-    for n in 1..=30 {
-        assert_eq!(client.write("home".into()).wait(), Ok(n));
-        if n == 10 {
-            let leader = wait_until(&nodes[0], "somebody leads", |status| status.leader.is_some()).leader;
-            nodes.retain(|node| Some(node.status().id) != leader);
-        }
-    }
-    assert_eq!(client.read("home".into()).wait(), Ok(30));
-    assert_eq!(nodes[0].read("home".into()).wait(), Ok(30));
 }
 
 /// The caller crashes before it records the response, and repeats the write after its restart.

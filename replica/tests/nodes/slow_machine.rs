@@ -2,7 +2,6 @@
 
 use std::io::Read;
 use std::sync::{Arc, Condvar, Mutex, mpsc};
-use std::time::{Duration, Instant};
 
 use electrode_replica::{
     At, Builder, Group, Halt, Health, Image, Node, RawNode, Reason, RestoreError, Role, StateMachine,
@@ -31,7 +30,7 @@ impl Latch {
     }
 
     fn wait_for_call(&self) {
-        eventually("the call starts", || self.0.lock().unwrap().1);
+        wait_for("the call starts", || self.0.lock().unwrap().1);
     }
 }
 
@@ -93,15 +92,11 @@ fn write(node: &RawNode) -> u8 {
 }
 
 fn wait_for_count(node: &RawNode, count: u8) {
-    eventually("the member catches up", || node.inspect(|counter: &Counter| counter.0).wait() == Ok(count));
+    wait_for("the member catches up", || node.inspect(|counter: &Counter| counter.0).wait() == Ok(count));
 }
 
-fn eventually(what: &str, holds: impl Fn() -> bool) {
-    let since = Instant::now();
-    while !holds() {
-        assert!(since.elapsed() < WAIT_LIMIT, "{what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+fn wait_for(what: &str, condition: impl Fn() -> bool) {
+    super::eventually(|| condition().then_some(()).ok_or(what));
 }
 
 fn metric(node: &RawNode, name: &str) -> f64 {
@@ -111,7 +106,7 @@ fn metric(node: &RawNode, name: &str) -> f64 {
 }
 
 fn wait_for_slow_call(node: &RawNode, call: &str) {
-    eventually(call, || metric(node, &format!("machine_slow_calls_total{{call=\"{call}\"}}")) > 0.0);
+    wait_for(call, || metric(node, &format!("machine_slow_calls_total{{call=\"{call}\"}}")) > 0.0);
 }
 
 #[test]
@@ -144,7 +139,7 @@ fn a_leader_that_hangs_is_replaced_and_can_be_stopped() {
     let waiter = std::thread::spawn(move || waiter.wait());
     latch.block("apply");
     assert_eq!(write(&follower), 2);
-    eventually("it reports the hang", || leader.probes().health(WAIT_LIMIT) == Health::Hung);
+    wait_for("it reports the hang", || leader.probes().health(WAIT_LIMIT) == Health::Hung);
     leader.stop().wait().unwrap();
     assert!(matches!(waiter.join().unwrap(), Err(Reason::Stopped(_))));
     assert!(notices.iter().any(|notice| notice.contains("the state machine hangs: one apply call")));
@@ -158,9 +153,7 @@ fn both_ends_of_a_state_transfer_respond_while_their_machines_block() {
         |id: u8, latch: &_| builder(&group, id, latch).data_dir(directory.path().join(id.to_string()));
     let [(leader, donor), (other, _), (lost, receiver)] =
         start(|id, latch| builder(id, latch).bootstrap(true));
-    eventually("the logs are compacted", || {
-        metric(&leader, "log_bytes") + metric(&other, "log_bytes") == 0.0
-    });
+    wait_for("the logs are compacted", || metric(&leader, "log_bytes") + metric(&other, "log_bytes") == 0.0);
     let id = lost.status().id;
     drop(lost);
     donor.block("snapshot");
@@ -168,7 +161,7 @@ fn both_ends_of_a_state_transfer_respond_while_their_machines_block() {
     let restarted = builder(id, &receiver).start().unwrap();
     wait_for_slow_call(&leader, "snapshot");
     donor.release();
-    eventually("the queue fills", || metric(&restarted, "transfer_bytes") > f64::from(8 << 20));
+    wait_for("the queue fills", || metric(&restarted, "transfer_bytes") > f64::from(8 << 20));
     assert_eq!(write(&leader), 2);
     assert!(metric(&restarted, "transfer_bytes") < f64::from(13 << 20));
     receiver.block("index");

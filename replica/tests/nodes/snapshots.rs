@@ -6,12 +6,11 @@ use std::sync::{Arc, RwLock};
 
 use electrode::types::OpNumber;
 use electrode_replica::core::service::Service;
-use electrode_replica::node::config::Durability;
 use electrode_replica::wire::batch::BatchEntry;
-use electrode_replica::{App, At, Builder, Group, Node, Notice, Typed, testing};
+use electrode_replica::{App, At, Builder, Durability, Group, Node, Notice, Typed, testing};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::WAIT_LIMIT;
+use super::{Site, WAIT_LIMIT};
 
 /// Serde writes the address in its compact form, but expects the textual form inside a tagged enum.
 #[derive(Clone, Serialize, Deserialize)]
@@ -60,16 +59,12 @@ fn wait_for_warning(warnings: &Receiver<String>, parts: &[&str]) {
 fn log_is_kept(durability: Durability, members: u8) {
     // Enough for a snapshot, which is taken after 64 MiB of log.
     const WRITES: u64 = 68;
-    let directory = tempfile::tempdir().unwrap();
-    let mut group = Group::loopback(members).unwrap();
-    group.durability = durability;
-    group.timeouts.leader_timeout_ms = 10_000;
-    let start = |first| -> Vec<_> {
-        let start_one = |id: u8| {
-            let builder = Node::<Undecodable>::builder(group.clone(), id).bootstrap(first);
-            start_with_warnings(builder.data_dir(directory.path().join(id.to_string())))
-        };
-        (0..members).map(start_one).collect()
+    let mut site = Site::new(members, durability);
+    site.group.timeouts.leader_timeout_ms = 10_000;
+    let start = |bootstrap| -> Vec<_> {
+        (0..members)
+            .map(|id| start_with_warnings(site.builder::<Undecodable>(id).bootstrap(bootstrap)))
+            .collect()
     };
     let nodes = start(true);
     for write in 1..=WRITES {

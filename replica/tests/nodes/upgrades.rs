@@ -4,12 +4,11 @@ use std::collections::{HashMap, HashSet};
 use std::io::Read;
 
 use electrode_replica::{
-    App, At, Client, Durability, Group, Node, RawNode, Reason, RestoreError, Typed, WriteError, unpack,
+    App, At, Client, Durability, Node, RawNode, Reason, RestoreError, Typed, WriteError, unpack,
 };
 use serde::{Deserialize, Serialize};
 
-use super::backup::eventually;
-use super::{Notices, WAIT_LIMIT, boxed, elect};
+use super::{Notices, Site, WAIT_LIMIT, boxed, elect, eventually};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Old {
@@ -147,26 +146,19 @@ impl App for Bridge {
 }
 
 struct Cluster {
-    group: Group,
+    site: Site,
     nodes: Vec<RawNode>,
-    root: tempfile::TempDir,
     notices: Notices,
     total: u64,
 }
 
 impl Cluster {
     fn new(durability: Durability) -> Self {
-        let mut group = Group::loopback(3).unwrap();
-        group.set_durability(durability);
-        (group.timeouts.heartbeat_interval_ms, group.timeouts.request_timeout_ms) =
-            (5, WAIT_LIMIT.as_millis() as u64);
-        let mut cluster = Self {
-            group,
-            nodes: Vec::new(),
-            root: tempfile::tempdir().unwrap(),
-            notices: Notices::default(),
-            total: 0,
-        };
+        let mut site = Site::new(3, durability);
+        site.group.set_durability(durability);
+        site.group.timeouts.heartbeat_interval_ms = 5;
+        site.group.timeouts.request_timeout_ms = WAIT_LIMIT.as_millis() as u64;
+        let mut cluster = Self { site, nodes: Vec::new(), notices: Notices::default(), total: 0 };
         (0..3).for_each(|id| cluster.start::<Old>(id, true));
         cluster.add();
         cluster
@@ -176,14 +168,13 @@ impl Cluster {
         if !is_first {
             let _ = self.nodes.remove(id.into()).stop().wait();
         }
-        let builder =
-            boxed(&self.group, id, Typed::<A>::default).data_dir(self.root.path().join(id.to_string()));
+        let builder = boxed(&self.site.group, id, Typed::<A>::default).data_dir(self.site.path(id));
         self.nodes
             .insert(id.into(), builder.bootstrap(is_first).notices(self.notices.callback()).start().unwrap());
     }
 
     fn client<A: App>(&self) -> Client<A> {
-        Client::connect(&self.group).unwrap()
+        Client::connect(&self.site.group).unwrap()
     }
 
     /// Writes through an old client, and gives the members time to compare and to compact their logs.

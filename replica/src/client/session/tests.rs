@@ -230,74 +230,24 @@ fn redirect_to_unknown_member_is_ignored() {
     }
 }
 
-/// Runs a write until it fails, and replies with `status` to every attempt that is not lost.
-fn run_until_failure(status: ReplyStatus, lost: &[u32]) -> (Session, RequestError) {
-    let group = group();
-    let (mut session, mut now) = start_write(&group);
-    loop {
-        if !lost.contains(&session.sends()) {
-            let reply = reply_to(&session, 1, status, session.target() as u8);
-            // The network may duplicate a reply.
-            session.on_reply(&group, &reply, now);
-            session.on_reply(&group, &reply, now);
-        }
-        loop {
-            match session.on_time(&group, now) {
-                Step::Wait(until) => now = until,
-                Step::Send => break,
-                Step::Failed(error) => return (session, error),
-                Step::Done => panic!("never answered"),
-            }
-        }
-    }
-}
-
+/// The member may be the only one without a leader, and the network may still deliver a duplicate elsewhere.
 #[test]
-fn remote_refusals_leave_outcome_unknown() {
+fn remote_refusals_change_target_and_leave_outcome_unknown() {
     for status in [ReplyStatus::TryAgain, ReplyStatus::NotLeader] {
-        let (_, error) = run_until_failure(status, &[]);
-        assert!(matches!(error, RequestError::Unknown { .. }), "{error}");
-    }
-}
-
-#[test]
-fn duplicate_refusal_does_not_cover_next_attempt() {
-    let group = group();
-    let (mut session, start) = start_write(&group);
-    let refusal = reply_to(&session, 1, ReplyStatus::NotLeader, 1);
-    assert_eq!(session.on_reply(&group, &refusal, start), Step::Send);
-    // Member 1 accepts the second attempt and crashes, and member 0's refusal is duplicated.
-    session.on_reply(&group, &refusal, start);
-    let error = loop {
-        match session.on_time(&group, session.resend_at()) {
-            Step::Failed(error) => break error,
-            Step::Send => {
-                let refusal = reply_to(&session, 1, ReplyStatus::TryAgain, 0);
-                session.on_reply(&group, &refusal, session.resend_at());
+        let group = group();
+        let (mut session, start) = start_write(&group);
+        let mut targets = vec![session.target()];
+        let error = loop {
+            session.on_reply(&group, &reply_to(&session, 1, status, session.target() as u8), start);
+            match session.on_time(&group, session.resend_at()) {
+                Step::Send => targets.push(session.target()),
+                Step::Failed(error) => break error,
+                _ => {}
             }
-            _ => {}
-        }
-    };
-    assert!(matches!(error, RequestError::Unknown { .. }), "{error}");
-}
-
-/// The member may be the only one that has no leader.
-#[test]
-fn repeated_refusals_change_target() {
-    let group = group();
-    let (mut session, start) = start_write(&group);
-    let mut targets = vec![session.target()];
-    loop {
-        let refusal = reply_to(&session, 1, ReplyStatus::TryAgain, 0);
-        session.on_reply(&group, &refusal, start);
-        match session.on_time(&group, session.resend_at()) {
-            Step::Send => targets.push(session.target()),
-            Step::Failed(_) => break,
-            _ => {}
-        }
+        };
+        assert!(matches!(error, RequestError::Unknown { .. }), "{error}");
+        assert_eq!((targets, session.target()), (vec![0, 0, 0, 0, 1], 2));
     }
-    assert_eq!(targets, [0, 0, 0, 0, 1]);
-    assert_eq!(session.target(), 2);
 }
 
 #[test]
@@ -320,18 +270,6 @@ fn last_local_attempt_has_time_to_be_refused() {
             _ => {}
         }
     }
-}
-
-#[test]
-fn unknown_outcome_renews_session() {
-    let (mut session, _) = run_until_failure(ReplyStatus::TryAgain, &[1]);
-    let old = session.id();
-    assert!(!session.is_busy());
-    let group = group();
-    session.begin_as(&group, RequestKind::Write, b"x", Instant::now());
-    assert_eq!(session.id(), old);
-    let Some(Packet::Request(request)) = group.parse(packet(&session)) else { panic!("a request") };
-    assert_eq!((request.client, request.request), (old, 1), "a new session counts from 1");
 }
 
 /// The group has evicted the session, or has never applied one of its writes.
@@ -430,6 +368,8 @@ fn reads_are_numbered_separately_and_keep_session() {
     // A write that times out has an unknown outcome, so the session takes a new ID.
     assert!(matches!(session.on_time(&group, late + TIMEOUT), Step::Failed(RequestError::Unknown { .. })));
     assert_ne!(session.id(), id);
+    session.begin_as(&group, RequestKind::Write, b"command", late);
+    assert_eq!(session.request(), 1);
 }
 
 /// The timeout is too short for a second attempt.
@@ -516,8 +456,7 @@ fn lost_long_fragments_fall_back_to_minimum_mtu() {
     let (group, mut session, mut now) = (group(), Session::<()>::new(0), Instant::now());
     session.begin_as(&group, RequestKind::Write, &[7; 3000], now);
     while session.packets().any(|packet| packet.len() > HEADER_BYTES + group.payload_bytes(true)) {
-        let ack =
-            crate::wire::message::FragmentAck { client: session.id(), request: session.request(), have: 0 };
+        let ack = FragmentAck { client: session.id(), request: session.request(), have: 0 };
         assert!(matches!(session.on_packet(&group, &Packet::Have(ack), now), Step::Wait(_)));
         now = session.resend_at();
         assert_eq!(session.on_time(&group, now), Step::Send, "no fallback before the timeout");

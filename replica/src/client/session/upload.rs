@@ -20,7 +20,7 @@ pub(super) enum Progress {
     Cumulative,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Upload {
     command: Vec<u8>,
     payload_bytes: usize,
@@ -38,17 +38,7 @@ pub(super) struct Upload {
 
 impl Upload {
     pub fn new(command: &[u8], payload_bytes: usize, member: usize) -> Self {
-        let (command, blocks) = (command.to_vec(), Vec::new());
-        Self {
-            command,
-            payload_bytes,
-            member,
-            acked: 0,
-            flow: None,
-            is_paused: true,
-            blocks,
-            is_stalled: false,
-        }
+        Self { command: command.to_vec(), payload_bytes, member, is_paused: true, ..Self::default() }
     }
 
     /// Sends the unacknowledged bytes in a new flow, which may share the window of its path.

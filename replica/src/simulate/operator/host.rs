@@ -16,7 +16,7 @@ use crate::core::identity::{Census, Entropy};
 use crate::core::{Replica, ReplicaConfig, Voters};
 use crate::node::driver::{Driver, Remedy};
 use crate::node::startup::open::{OpenError, endpoint_config};
-use crate::simulate::encoder::InlineEncoder;
+use crate::simulate::encoder::SimEncoder;
 use crate::storage::disk::Stepper;
 use crate::storage::files::{Files, SimFiles};
 use crate::storage::{self, IfEmpty, STATE_FILE};
@@ -144,7 +144,7 @@ impl Host {
         let mut replica = Replica::start(endpoint.now_ns(), config, memory)?;
         replica.seed_address_validation(entropy.random);
         let mut driver = Driver::new(endpoint, replica, stored.storage, group.log_slots)?;
-        driver.encode_with(Box::<InlineEncoder>::default());
+        driver.encode_with(Box::<SimEncoder>::default());
         driver.set_hints(Some(|remedy| match remedy {
             Remedy::UpdateConfig | Remedy::MoveMember => Some(UPDATE_CONFIG),
             Remedy::Recover | Remedy::RecoverWithoutMissing => Some(RECOVER),
