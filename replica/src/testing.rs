@@ -61,7 +61,6 @@ const TIME_MS: u64 = 1_700_000_000_000;
 /// # }
 /// electrode_replica::testing::assert_deterministic::<Counter>(1..=100);
 /// ```
-#[doc(alias = "deterministic")]
 #[track_caller]
 pub fn assert_deterministic<A: App>(commands: impl IntoIterator<Item = A::Command>) {
     let encode = |command| Typed::<A>::encode_command(&command).expect("cannot encode a command");
@@ -88,7 +87,6 @@ pub fn assert_deterministic<A: App>(commands: impl IntoIterator<Item = A::Comman
 ///
 /// Panics with the number, counted from 1, of the first command that changes a response without invalidating
 /// it.
-#[doc(alias = "invalidations")]
 #[track_caller]
 pub fn assert_invalidations<A: App>(
     commands: impl IntoIterator<Item = A::Command>,
@@ -279,28 +277,22 @@ mod tests {
 
     #[test]
     fn detects_hash_order() {
-        let failure_message = failure_message(4, Command::First);
-        assert!(
-            failure_message.starts_with("command 5 is not deterministic: it returns "),
-            "{failure_message}"
-        );
+        let message = failure_message(4, Command::First);
+        assert!(message.starts_with("command 5 is not deterministic: it returns "), "{message}");
     }
 
     #[test]
     fn detects_wall_clock() {
-        let failure_message = failure_message(7, Command::Time);
-        assert!(failure_message.starts_with("command 8 produces a different state"), "{failure_message}");
+        let message = failure_message(7, Command::Time);
+        assert!(message.starts_with("command 8 produces a different state"), "{message}");
     }
 
     #[test]
     fn detects_unserialised_field() {
         let commands = [Command::Count, Command::Count, Command::Count];
         let panic = catch_unwind(|| assert_deterministic::<Numbers>(commands)).unwrap_err();
-        let failure_message = panic.downcast_ref::<String>().expect("it names the command");
-        assert_eq!(
-            failure_message,
-            "command 3 is not deterministic: it returns 3, but 1 on a copy of the state"
-        );
+        let message = panic.downcast_ref::<String>().expect("it names the command");
+        assert_eq!(message, "command 3 is not deterministic: it returns 3, but 1 on a copy of the state");
     }
     /// Counters by name. Commands invalidate their cache key only if the parameter is `true`.
     #[derive(Clone, Default, Serialize, Deserialize)]
@@ -333,10 +325,7 @@ mod tests {
         let names = || ["a", "b", "a"].map(String::from);
         assert_invalidations::<Counts<true>>(names(), names());
         let panic = catch_unwind(|| assert_invalidations::<Counts<false>>(names(), names())).unwrap_err();
-        let failure_message = panic.downcast_ref::<String>().expect("it names the command");
-        assert!(
-            failure_message.starts_with("command 1 changes the response to \"a\" from 0 to 1"),
-            "{failure_message}"
-        );
+        let message = panic.downcast_ref::<String>().expect("it names the command");
+        assert!(message.starts_with("command 1 changes the response to \"a\" from 0 to 1"), "{message}");
     }
 }

@@ -350,10 +350,10 @@ impl Calls {
     }
 
     /// Takes back a buffer for reuse.
-    pub fn recycle(&mut self, mut recycle: Packets) {
-        recycle.clear();
+    pub fn recycle(&mut self, mut buffer: Packets) {
+        buffer.clear();
         if self.outgoing.is_empty() {
-            self.outgoing = recycle;
+            self.outgoing = buffer;
         }
     }
 

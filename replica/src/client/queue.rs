@@ -215,7 +215,7 @@ impl Consumer {
         (self.requests.drain(..), &self.packets)
     }
 
-    /// Arms the bell until [`Self::unpark`]. Returns whether the thread may sleep.
+    /// Arms the doorbell until [`Self::unpark`]. Returns whether the thread may sleep.
     pub fn park(&mut self) -> bool {
         self.listener.arm(&self.queue.doorbell);
         let mut pending = self.queue.pending();

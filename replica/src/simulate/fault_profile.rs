@@ -89,6 +89,7 @@ pub struct FaultProfile {
     pub forge: Odds,
     /// Each `_every_ns` field is a mean interval between faults. Zero disables the fault.
     pub partition_every_ns: u64,
+    /// A link holds back its frames for a while.
     pub clog_every_ns: u64,
     // Host faults.
     pub kill_every_ns: u64,
@@ -210,8 +211,6 @@ impl FaultProfile {
             value_bytes_max: if large { 600 } else { [8, 40][rng.usize(0..2)] },
             request_timeout_ms: [150, 60_000][rng.usize(0..2)],
             faults_ns: rng.u64(1000..6000) * MS,
-            job_ns_max: None,
-            link: None,
             loss: pick(rng, &[0, 200, 40, 12, 6]),
             duplicate: pick(rng, &[0, 100, 20, 5]),
             reorder: pick(rng, &[0, 50, 10, 3]),
@@ -223,11 +222,10 @@ impl FaultProfile {
             kill_every_ns: interval(rng, &[60, 150, 400]),
             power_loss_every_ns: interval(rng, &[150, 400]),
             pause_every_ns: interval(rng, &[30, 120]),
-            // `watches` is version-gated, so it must be off if a member of unknown version can be lost.
             grows: rare.grows && rare.voter_change_every_ns > 0,
+            // `watches` is version-gated, so it must be off if a member of unknown version can be lost.
             watches: rare.watches && rare.host_loss_every_ns == 0,
             fast_clocks: rare.fast_clocks.or(slow_clock.map(|slow| !(1 << slow))),
-            expiry: false,
             downtime_ns_max: [5 * MS, 60 * MS, 300 * MS][rng.usize(0..3)],
             interrupt: pick(rng, &[0, 400, 100, 30]),
             interrupt_ns_max: [100 * US, 2 * MS, 20 * MS][rng.usize(0..3)],

@@ -2,7 +2,7 @@
 
 use super::disk::Disk;
 use super::fault_profile::{MS, US};
-use super::machine::{DiskBackup, Machine, Process, RestartMode};
+use super::machine::{DiskBackup, Machine, RestartMode};
 use super::world::{Fault, SimEvent, World};
 use crate::config::Durability;
 use crate::core::Voters;
@@ -66,7 +66,7 @@ impl World {
             }
             Fault::Pause => {
                 let until = now + self.rng.u64(MS..40 * MS);
-                trace!(self, "r{node} is stopped until {:.3} ms", until as f64 / 1e6);
+                trace!(self, "r{node} is paused until {:.3} ms", until as f64 / 1e6);
                 self.nodes[node].paused_until = until;
             }
             Fault::Kill | Fault::DiskFull | Fault::Shutdown | Fault::HostLoss if !self.may_crash(node) => {}
@@ -96,7 +96,7 @@ impl World {
                 self.nodes[node].full_until = until;
             }
             Fault::Shutdown => {
-                trace!(self, "r{node} is asked to leave");
+                trace!(self, "r{node} shuts down");
                 self.nodes[node].shutdown_deadline =
                     Some(self.profile.local_time(node, now) + SHUTDOWN_NS_MAX);
             }
@@ -118,14 +118,14 @@ impl World {
         }
         let machine = &self.nodes[node];
         let (id, latest) = (ReplicaId(node as u8), machine.disk.incarnation);
-        let Some(copy) = &machine.backup else {
+        let Some(backup) = &machine.backup else {
             let mut disk = machine.disk.clone();
             disk.crash(&mut self.rng);
             // Sometimes simulate a lost disk instead (D9).
             if latest % 4 == 3 {
                 disk = Disk::replacement(latest);
             }
-            trace!(self, "a copy is made of the disk of r{node}");
+            trace!(self, "a backup is made of the disk of r{node}");
             self.nodes[node].backup = (latest > 0).then_some(DiskBackup { disk, is_due: false });
             return;
         };
@@ -134,43 +134,43 @@ impl World {
         let all_know = others
             .filter(|m| m.restart == RestartMode::Normal)
             .all(|m| m.disk.identity.peer_incarnation(id) == latest);
-        if copy.disk.incarnation < latest
+        if backup.disk.incarnation < latest
             && all_know
             && machine.restart == RestartMode::Normal
             && self.may_lose_data(node)
             && self.may_crash(node)
-            && !self.revives_old_quorum(node, &copy.disk)
+            && !self.revives_old_quorum(node, &backup.disk)
         {
-            trace!(self, "r{node} will start from the copy");
+            trace!(self, "r{node} will start from the backup");
             let machine = &mut self.nodes[node];
-            machine.backup.iter_mut().for_each(|copy| copy.is_due = true);
+            machine.backup.iter_mut().for_each(|backup| backup.is_due = true);
             machine.dies_in = Some(self.rng.u32(0..60));
         }
     }
 
     /// Returns whether restoring `backup` would roll back a quorum of the voters that it knows. They could
     /// then proceed without a member that detects it (D7).
-    fn revives_old_quorum(&self, node: usize, copy: &Disk) -> bool {
-        let old = copy.identity.voters().unwrap_or_else(|| Voters::initial(self.profile.voters()));
+    fn revives_old_quorum(&self, node: usize, backup: &Disk) -> bool {
+        let old = backup.identity.voters().unwrap_or_else(|| Voters::initial(self.profile.voters()));
         let is_rolled_back = |id: &ReplicaId| {
-            let is_due = self.nodes[id.index()].backup.as_ref().is_some_and(|copy| copy.is_due);
-            id.index() == node || is_due || !self.checker.is_intact(id.index())
+            id.index() == node
+                || self.nodes[id.index()].is_restore_due()
+                || !self.checker.is_intact(id.index())
         };
-        !copy.identity.needs_recovery()
+        !backup.identity.needs_recovery()
             && old.count(old.voters().iter().filter(is_rolled_back)) >= old.quorum()
     }
 
     /// Returns whether `node` may lose data. Only a minority may have lost data or be gone at a time.
     fn may_lose_data(&self, node: usize) -> bool {
-        let lost = |(other, machine): &(usize, &Machine)| {
-            let is_due = machine.backup.as_ref().is_some_and(|copy| copy.is_due);
-            *other != node
-                && (is_due
-                    || machine.lost_power
-                    || machine.restart != RestartMode::Normal
-                    || !self.checker.is_intact(*other))
-        };
-        self.is_minority(node, lost)
+        self.is_minority(node, |other| self.has_lost_data(other))
+    }
+
+    /// Returns whether a member has lost data, or is about to.
+    pub(super) fn has_lost_data(&self, node: usize) -> bool {
+        let machine = &self.nodes[node];
+        let loses_disk = machine.is_restore_due() || machine.restart != RestartMode::Normal;
+        loses_disk || machine.lost_power || !self.checker.is_intact(node)
     }
 
     /// Returns whether `node` may be lost permanently. Bootstrapping needs all members, so it must have happened.
@@ -194,7 +194,7 @@ impl World {
         let has_cluster_id = |disk: &Disk| disk.identity.cluster_id() != 0;
         let all_have_cluster_ids = remaining
             .iter()
-            .all(|m| has_cluster_id(&m.disk) && m.backup.iter().all(|copy| has_cluster_id(&copy.disk)));
+            .all(|m| has_cluster_id(&m.disk) && m.backup.iter().all(|backup| has_cluster_id(&backup.disk)));
         // A quorum of wiped initial voters could bootstrap again, if configured not to wait for the others.
         let initial_voters = self.profile.voters();
         let is_wiped =
@@ -203,7 +203,7 @@ impl World {
         let is_minority = node >= initial_voters || 2 * (wiped_count + 1) < initial_voters;
         let mode = match self.rng.u8(0..4) {
             _ if !is_minority => RestartMode::Never,
-            0 | 1 if all_know => RestartMode::Wiped { wiped: false },
+            0 | 1 if all_know => RestartMode::Wiped { replaced: false },
             2 if all_have_cluster_ids => RestartMode::OldCluster { replaced: false },
             _ => RestartMode::Never,
         };
@@ -239,11 +239,11 @@ impl World {
     /// mode, only a minority may be down or recovering at a time. In the other modes, all processes may
     /// crash.
     fn may_crash(&self, node: usize) -> bool {
-        let lost = |(other, machine): &(usize, &Machine)| {
-            let gone = machine.dies_in.is_some() || machine.shutdown_deadline.is_some();
-            let gone = gone || matches!(machine.process, Process::Dead);
-            let gone = gone || machine.kill_pending || machine.restart != RestartMode::Normal;
-            *other != node && (gone || !self.checker.is_intact(*other))
+        let lost = |other: usize| {
+            let machine = &self.nodes[other];
+            machine.is_down_or_dying()
+                || machine.restart != RestartMode::Normal
+                || !self.checker.is_intact(other)
         };
         !self.memory_only() || self.is_minority(node, lost)
     }

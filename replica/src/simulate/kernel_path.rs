@@ -55,15 +55,15 @@ pub(super) struct SimKernel {
 
 impl SimKernel {
     /// Accesses kernel memory after a preemption point.
-    fn access_preemptibly<T>(&self, label: &'static str, access: impl FnOnce(&mut Kernel) -> T) -> T {
+    fn step<T>(&self, label: &'static str, access: impl FnOnce(&mut Kernel) -> T) -> T {
         if self.stepped {
             effect(&self.shared, self.node, label);
         }
-        self.access(access)
+        self.atomic(access)
     }
 
     /// Accesses kernel memory without a preemption point.
-    fn access<T>(&self, access: impl FnOnce(&mut Kernel) -> T) -> T {
+    fn atomic<T>(&self, access: impl FnOnce(&mut Kernel) -> T) -> T {
         access(&mut lock(&self.shared).nodes[self.node].kernel)
     }
 
@@ -82,7 +82,7 @@ impl SimKernel {
     /// U1: waits until no program is appending. The real backend spins for a millisecond and then waits for a
     /// grace period, after which only an abandoned busy bit can remain.
     fn wait_for_writers(&self) {
-        if !self.access(|kernel| kernel.gate().busy) {
+        if !self.atomic(|kernel| kernel.gate().busy) {
             return;
         }
         effect(&self.shared, self.node, "a busy log");
@@ -96,9 +96,9 @@ impl SimKernel {
     }
 
     fn write_config(&self, view: View, leader: ReplicaId) {
-        self.access_preemptibly("writing the view", |kernel| kernel.config.view = view.0);
-        self.access_preemptibly("writing the leader", |kernel| kernel.config.leader = leader.0.into());
-        self.access_preemptibly("writing the members", |kernel| kernel.config.members = self.members.clone());
+        self.step("writing the view", |kernel| kernel.config.view = view.0);
+        self.step("writing the leader", |kernel| kernel.config.leader = leader.0.into());
+        self.step("writing the members", |kernel| kernel.config.members = self.members.clone());
     }
 }
 
@@ -108,7 +108,7 @@ impl FastPath for SimKernel {
     }
 
     fn freeze(&mut self) -> Result<()> {
-        let was_frozen = self.access_preemptibly("freezing", |kernel| {
+        let was_frozen = self.step("freezing", |kernel| {
             let gate = kernel.gate();
             kernel.control.gate = GateWord { state: GateState::Frozen, ..gate }.pack();
             gate.state == GateState::Frozen
@@ -120,11 +120,11 @@ impl FastPath for SimKernel {
     }
 
     fn drain(&mut self, from: OpNumber, sink: &mut dyn FnMut(Logged<'_>)) -> OpNumber {
-        let gate = self.access_preemptibly("draining", |kernel| kernel.gate());
+        let gate = self.step("draining", |kernel| kernel.gate());
         let incomplete = self.has_bug(Plant::P1);
         let mut at = from;
         while at < gate.op {
-            let slot = self.access(|kernel| kernel.slot(at.next()).clone());
+            let slot = self.atomic(|kernel| kernel.slot(at.next()).clone());
             let Slot { epoch, view, first, last, round_tag, leader_epoch, payload } = slot;
             if epoch != u64::from(gate.epoch.0) || first != at.0 + 1 || last < first {
                 self.abort(
@@ -149,20 +149,20 @@ impl FastPath for SimKernel {
     }
 
     fn open(&mut self, opening: &Opening) -> Result<()> {
-        let frozen = self.access_preemptibly("opening", |kernel| kernel.gate());
+        let frozen = self.step("opening", |kernel| kernel.gate());
         if frozen.state != GateState::Frozen {
             self.abort("C6", format!("the gate is opened over {frozen:?}"));
         }
         if !self.has_bug(Plant::P12) {
             self.wait_for_writers();
         }
-        let frozen = self.access(|kernel| kernel.gate());
+        let frozen = self.atomic(|kernel| kernel.gate());
         if frozen.busy {
             let mut world = lock(&self.shared);
             trace!(world, "r{} opens over a busy log", self.node);
         }
         let untagged = self.has_bug(Plant::P13);
-        self.access_preemptibly("releasing all", |kernel| {
+        self.step("releasing all", |kernel| {
             kernel.control.released = opening.tail.0;
             kernel.control.commit = 0;
             kernel.control.durable = 0;
@@ -171,7 +171,7 @@ impl FastPath for SimKernel {
         });
         if opening.fresh {
             self.write_config(opening.view, opening.leader);
-            self.access(|kernel| {
+            self.atomic(|kernel| {
                 if !untagged {
                     kernel.control.acked.fill(0);
                 }
@@ -182,28 +182,26 @@ impl FastPath for SimKernel {
         }
         let open = GateWord { state: opening.state, busy: false, epoch: opening.epoch, op: opening.tail };
         // U6: the CAS expects exactly the frozen word. Only with P12 can a writer still be running.
-        let opened = self.access_preemptibly("opening the gate", |kernel| {
+        let opened = self.step("opening the gate", |kernel| {
             let expected = if frozen.busy { kernel.gate() } else { frozen };
             kernel.swap_gate(expected, open)
         });
         if !opened {
-            self.abort("C6", format!("the frozen gate moved: {:?}", self.access(|kernel| kernel.gate())));
+            self.abort("C6", format!("the frozen gate moved: {:?}", self.atomic(|kernel| kernel.gate())));
         }
         Ok(())
     }
 
     fn tail(&self) -> OpNumber {
-        self.access(|kernel| kernel.gate().op)
+        self.atomic(|kernel| kernel.gate().op)
     }
 
     fn release(&mut self, op: OpNumber) {
-        self.access_preemptibly("releasing", |kernel| kernel.control.released = op.0);
+        self.step("releasing", |kernel| kernel.control.released = op.0);
     }
 
     fn durable(&mut self, epoch: Epoch, op: OpNumber) {
-        self.access_preemptibly("publishing the durable op", |kernel| {
-            kernel.control.durable = words::tagged(epoch, op)
-        });
+        self.step("publishing the durable op", |kernel| kernel.control.durable = words::tagged(epoch, op));
     }
 
     fn renew_lease(&mut self) {}
@@ -213,9 +211,9 @@ impl FastPath for SimKernel {
             Missed { op: round.op, view: round.view, peers: 0 };
         // A8 skips the invalidation, so a reader can see fields of different rounds.
         if !self.has_bug(Plant::A8) {
-            self.access_preemptibly("invalidating a round", |kernel| kernel.round_mut(round.op).vote = 0);
+            self.step("invalidating a round", |kernel| kernel.round_mut(round.op).vote = 0);
         }
-        self.access_preemptibly("filling a round", |kernel| {
+        self.step("filling a round", |kernel| {
             let slot = kernel.round_mut(round.op);
             slot.op = round.op.0;
             slot.view = round.view.0;
@@ -223,19 +221,19 @@ impl FastPath for SimKernel {
             slot.voters = round.voters.mask();
             slot.threshold = round.threshold;
         });
-        self.access_preemptibly("publishing a round", |kernel| {
+        self.step("publishing a round", |kernel| {
             kernel.round_mut(round.op).vote = words::vote_word(round.epoch, round.op);
         });
     }
 
     fn acked(&self, epoch: Epoch, peer: ReplicaId) -> OpNumber {
         let (word, untagged) =
-            self.access(|kernel| (kernel.control.acked[peer.index()], kernel.plants.untagged_maxima));
+            self.atomic(|kernel| (kernel.control.acked[peer.index()], kernel.plants.untagged_maxima));
         words::op_in_epoch(word, if untagged { Epoch(0) } else { epoch })
     }
 
     fn votes(&self, epoch: Epoch, op: OpNumber) -> ReplicaSet {
-        let vote = self.access(|kernel| kernel.round_mut(op).vote);
+        let vote = self.atomic(|kernel| kernel.round_mut(op).vote);
         if words::vote_is_for(vote, epoch, op) { words::voters_of(vote) } else { ReplicaSet::EMPTY }
     }
 
@@ -246,45 +244,45 @@ impl FastPath for SimKernel {
     }
 
     fn commit_seen(&self, epoch: Epoch) -> OpNumber {
-        words::op_in_epoch(self.access(|kernel| kernel.control.commit), epoch)
+        words::op_in_epoch(self.atomic(|kernel| kernel.control.commit), epoch)
     }
 
     fn last_leader_ns(&self) -> u64 {
-        self.access(|kernel| kernel.control.last_leader_ns)
+        self.atomic(|kernel| kernel.control.last_leader_ns)
     }
 
     fn leader_progress(&self, epoch: Epoch) -> LeaderProgress {
-        let (op, count) = self.access(|kernel| (kernel.control.heard_op, kernel.control.heard_count));
+        let (op, count) = self.atomic(|kernel| (kernel.control.heard_op, kernel.control.heard_count));
         LeaderProgress { op: words::op_in_epoch(op, epoch), count: words::op_in_epoch(count, epoch).0 }
     }
 
     fn reset_commit_seq(&mut self, epoch: Epoch, count: u64) {
-        self.access_preemptibly("restarting a count", |kernel| {
+        self.step("resetting the Commit sequence", |kernel| {
             kernel.control.heard_count = words::tagged(epoch, OpNumber(count));
         });
     }
 
     fn expect_incarnation(&mut self, peer: ReplicaId, incarnation: u32) {
-        self.access_preemptibly("setting a peer's incarnation", |kernel| {
+        self.step("setting a peer's incarnation", |kernel| {
             kernel.control.incarnation[peer.index()] = incarnation.into();
         });
     }
 
     fn move_member(&mut self, member: ReplicaId, to: SocketAddr) {
         self.members[member.index()] = to;
-        self.access_preemptibly("moving a member", |kernel| kernel.config.members[member.index()] = to);
+        self.step("moving a member", |kernel| kernel.config.members[member.index()] = to);
     }
 
     fn set_keys(&mut self, keys: &Keys) -> Result<()> {
         let slots = keys.slots();
-        self.access_preemptibly("invalidating keys", |kernel| {
+        self.step("invalidating keys", |kernel| {
             for (slot, new) in kernel.keys.iter_mut().zip(&slots) {
                 if slot != new {
                     *slot = None;
                 }
             }
         });
-        self.access_preemptibly("publishing keys", |kernel| kernel.keys = slots);
+        self.step("publishing keys", |kernel| kernel.keys = slots);
         Ok(())
     }
 
@@ -301,7 +299,7 @@ impl FastPath for SimKernel {
     }
 
     fn arm(&mut self, wake: Wake) {
-        self.access_preemptibly("arming", |kernel| {
+        self.step("arming", |kernel| {
             kernel.control.ring_at_op = wake.at_op.map_or(0, |op| op.0.max(1));
             kernel.control.ring_at_commit = wake.at_commit.map_or(0, |op| op.0.max(1));
             kernel.control.ring_on_quorum = wake.on_quorum.into();
@@ -321,44 +319,42 @@ impl FastPath for SimKernel {
     }
 
     fn verdicts(&self) -> Result<Vec<(Verdict, u64)>> {
-        Ok(self.access(|kernel| Verdict::ALL.iter().copied().zip(kernel.counters).collect()))
+        Ok(self.atomic(|kernel| Verdict::ALL.iter().copied().zip(kernel.counters).collect()))
     }
 }
 
 impl CacheTable for SimKernel {
     fn slots(&self) -> u32 {
-        self.access(|kernel| kernel.params.answers)
+        self.atomic(|kernel| kernel.params.answers)
     }
 
     fn seed(&self) -> u64 {
-        self.access(|kernel| kernel.params.answer_seed)
+        self.atomic(|kernel| kernel.params.answer_seed)
     }
 
     /// Modelled as atomic, because a program that sees a partial entry passes the query to user space.
     fn write(&mut self, index: u32, entry: &CacheEntry) {
-        self.access_preemptibly("writing a cache entry", |kernel| {
-            kernel.answers[index as usize] = Some(entry.clone())
-        });
+        self.step("writing a cache entry", |kernel| kernel.answers[index as usize] = Some(entry.clone()));
     }
 
     fn clear(&mut self, index: u32) {
-        self.access_preemptibly("clearing a cache entry", |kernel| kernel.answers[index as usize] = None);
+        self.step("clearing a cache entry", |kernel| kernel.answers[index as usize] = None);
     }
 
     fn take_used(&mut self, index: u32) -> bool {
-        self.access(|kernel| std::mem::take(&mut kernel.answers_used[index as usize]))
+        self.atomic(|kernel| std::mem::take(&mut kernel.answers_used[index as usize]))
     }
 
     fn allow_until(&mut self, ns: u64) {
-        self.access_preemptibly("setting the cache's deadline", |kernel| kernel.control.answer_until_ns = ns);
+        self.step("setting the cache's deadline", |kernel| kernel.control.answer_until_ns = ns);
     }
 
     fn take_hit(&mut self) -> bool {
-        self.access(|kernel| std::mem::take(&mut kernel.control.answered) != 0)
+        self.atomic(|kernel| std::mem::take(&mut kernel.control.answered) != 0)
     }
 
     fn admit(&mut self, caller: ClientHash) {
-        self.access_preemptibly("admitting a client", |kernel| {
+        self.step("admitting a client", |kernel| {
             kernel.callers[caller.index(kernel.params.answers)] = caller.word(kernel.control.virtual_now_ns);
         });
     }

@@ -52,7 +52,7 @@ pub(super) enum RestartMode {
     /// It stays down. This also models a lost data directory without `--bootstrap` (D6).
     Never,
     /// With an empty data directory, and `--bootstrap` at every start.
-    Wiped { wiped: bool },
+    Wiped { replaced: bool },
     /// With the data directory of an earlier bootstrap (D8).
     OldCluster { replaced: bool },
 }
@@ -111,7 +111,7 @@ pub(super) struct Machine {
     pub disk: Disk,
     /// The disk rejects writes until this time.
     pub full_until: u64,
-    /// The delay that a scenario adds to each log sync or, in `new_kernel` mode, to each save of the view.
+    /// The delay that a scenario adds to each log sync or, in `memory` mode, to each save of the view.
     pub sync_delay_ns: u64,
     pub is_saving: bool,
     pub backup: Option<DiskBackup>,
@@ -181,6 +181,16 @@ impl Machine {
     /// Returns whether the programs are detached and have finished running.
     pub(super) fn is_quiescent(&self) -> bool {
         !self.attached && self.cpus.iter().all(|cpu| cpu.run.is_none() && cpu.queue.is_empty())
+    }
+
+    /// Returns whether the process is dead or about to die.
+    pub(super) fn is_down_or_dying(&self) -> bool {
+        let is_dying = self.kill_pending || self.dies_in.is_some() || self.shutdown_deadline.is_some();
+        is_dying || matches!(self.process, Process::Dead)
+    }
+
+    pub(super) fn is_restore_due(&self) -> bool {
+        self.backup.as_ref().is_some_and(|backup| backup.is_due)
     }
 
     /// L7: counts a broadcast template that reaches the egress program.

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use electrode::types::{ReplicaId, ReplicaSet};
 
 use super::fault_profile::MS;
-use super::machine::{ConfigFile, Driver, Machine, Process, RestartMode};
+use super::machine::{ConfigFile, Driver, RestartMode};
 use super::world::{RequestedChange, World};
 use crate::core::ChangeProgress;
 use crate::node::driver::Notice;
@@ -35,13 +35,13 @@ impl World {
             Some(RequestedChange { member, votes, is_permanent: false, until: now + REQUEST_TIMEOUT_NS });
     }
 
-    /// Requests the removal of a voter until the leader completes or refuses it. Unlike [`Self::wish`], this leaves it to the
+    /// Requests the removal of a voter until the leader completes or refuses it. Unlike [`Self::toggle_voter`], this leaves it to the
     /// leader to judge whether the change is safe.
-    pub(super) fn request_removal(&mut self, node: usize, for_good: bool) {
+    pub(super) fn request_removal(&mut self, node: usize, is_permanent: bool) {
         self.requested_change = Some(RequestedChange {
             member: ReplicaId(node as u8),
             votes: false,
-            is_permanent: for_good,
+            is_permanent,
             until: u64::MAX,
         });
     }
@@ -52,23 +52,15 @@ impl World {
     }
 
     fn is_lost(&self, node: usize) -> bool {
-        let machine: &Machine = &self.nodes[node];
-        let is_due = machine.backup.as_ref().is_some_and(|copy| copy.is_due);
-        let is_gone = matches!(machine.process, Process::Dead) || machine.kill_pending;
-        let dies = self.memory_only()
-            && (is_gone || machine.dies_in.is_some() || machine.shutdown_deadline.is_some());
-        is_due
-            || dies
-            || machine.lost_power
-            || machine.restart != RestartMode::Normal
-            || !self.checker.is_intact(node)
+        self.has_lost_data(node) || self.memory_only() && self.nodes[node].is_down_or_dying()
     }
 
     /// Returns whether `node` and the `lost` members together are a minority of the voters. Learners do not count.
-    pub(super) fn is_minority(&self, node: usize, lost: impl Fn(&(usize, &Machine)) -> bool) -> bool {
+    pub(super) fn is_minority(&self, node: usize, lost: impl Fn(usize) -> bool) -> bool {
         let voters: ReplicaSet = self.checker.voters();
         let is_voter = |node: usize| voters.contains(ReplicaId(node as u8));
-        let lost = self.nodes.iter().enumerate().filter(|(other, _)| is_voter(*other)).filter(lost).count();
+        let lost =
+            (0..self.nodes.len()).filter(|&other| other != node && is_voter(other) && lost(other)).count();
         !self.is_changing() && (!is_voter(node) || 2 * (lost + 1) < voters.len())
     }
 

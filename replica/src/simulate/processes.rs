@@ -244,9 +244,8 @@ pub(super) fn start(shared: &Shared, node: usize) {
         let at = world.now + 100 * US;
         return world.schedule(at, SimEvent::Start { node });
     }
-    let start_count = world.nodes[node].incarnation + 1;
-    let incarnation = start_count;
-    trace!(world, "r{node} starts, incarnation {start_count}");
+    let incarnation = world.nodes[node].incarnation + 1;
+    trace!(world, "r{node} starts, incarnation {incarnation}");
     let mut fresh = new_kernel(node, &world.config, &world.profile, incarnation, world.bugs);
     let pins_log = world.profile.durability == Durability::Process;
     let (key_step, members) = (world.key_step, world.profile.members);
@@ -259,13 +258,13 @@ pub(super) fn start(shared: &Shared, node: usize) {
     }
     let old_kernel = std::mem::replace(&mut machine.kernel, fresh);
     machine.key_step = key_step;
-    machine.incarnation = start_count;
+    machine.incarnation = incarnation;
     machine.attached = true;
     if machine.config_file == ConfigFile::UpdateRequested {
         machine.config_file = ConfigFile::Initial;
     }
-    if machine.restart == (RestartMode::Wiped { wiped: false }) {
-        machine.restart = RestartMode::Wiped { wiped: true };
+    if machine.restart == (RestartMode::Wiped { replaced: false }) {
+        machine.restart = RestartMode::Wiped { replaced: true };
         machine.disk = Disk::default();
     }
     if machine.restart == (RestartMode::OldCluster { replaced: false }) {
@@ -280,9 +279,9 @@ pub(super) fn start(shared: &Shared, node: usize) {
         world.take_kernel_log(node, &old_kernel);
     }
     world.damage_tail(node);
-    let start_id = Rng::with_seed(world.seed << 24 | u64::from(start_count) << 8 | node as u64).u64(..);
+    let start_id = Rng::with_seed(world.seed << 24 | u64::from(incarnation) << 8 | node as u64).u64(..);
     // In every fifth seed, the members move from the legacy handshake to the current one as they restart.
-    let is_legacy = world.seed % 5 == 4 && start_count as usize <= 2 * node && !world.has_bad_disk();
+    let is_legacy = world.seed % 5 == 4 && incarnation as usize <= 2 * node && !world.has_bad_disk();
     let machine = &mut world.nodes[node];
     machine.disk.begin_incarnation(incarnation);
     if !is_legacy {
@@ -291,12 +290,12 @@ pub(super) fn start(shared: &Shared, node: usize) {
     machine.templates = 0;
     machine.inbox.clear();
     machine.process = Process::Running;
-    let memory = world.load_state(node);
+    let stored = world.load_state(node);
     let World { checker, nodes, .. } = &mut *world;
     // The checker has no record of the old cluster's log.
     let is_old_cluster = nodes[node].restart.is_old_cluster();
     let checked =
-        checker.on_start(node, start_count, &nodes[node].disk, restored.is_some() || is_old_cluster);
+        checker.on_start(node, incarnation, &nodes[node].disk, restored.is_some() || is_old_cluster);
     if !is_old_cluster {
         world.report(checked);
     }
@@ -327,7 +326,7 @@ pub(super) fn start(shared: &Shared, node: usize) {
             endpoint.pin_log(Path::new("pinned"))?;
         }
         let now = endpoint.now_ns();
-        let mut replica = Replica::start_with(now, replica, memory, factory)
+        let mut replica = Replica::start_with(now, replica, stored, factory)
             .expect("the configuration and stored state are valid");
         replica.seed_address_validation(now);
         if let Some(bytes) = state_bytes_max {

@@ -1,7 +1,7 @@
 //! Records the frames of each link, and replays them after their sender or receiver has restarted.
 //!
 //! A recorded frame stays authentic while its key is in use, and a restarted process does not remember
-//! receiving it. [`super::wire`] covers replays within the same incarnations.
+//! receiving it. [`super::network`] covers replays within the same incarnations.
 
 use super::fault_profile::{MS, US};
 use super::frame::Frame;

@@ -103,7 +103,7 @@ impl ScenarioState {
 
     /// Returns the bytes that identify a request within a packet.
     pub(super) fn marker(name: &str) -> Vec<u8> {
-        format!("<story {name}>").into_bytes()
+        format!("<value  {name}>").into_bytes()
     }
 
     pub(super) fn matches(&self, filter: &PacketFilter, frame: &[u8]) -> bool {

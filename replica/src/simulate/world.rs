@@ -227,7 +227,7 @@ impl World {
     }
 }
 
-/// A small group: slots and windows are used again and again.
+/// Returns a configuration with small limits, so that log slots and rounds wrap around often.
 fn cluster_config(profile: &FaultProfile) -> ClusterConfig {
     let replicas = (1..=profile.members).map(|host| SocketAddr::from(([10, 0, 0, host as u8], 7000)));
     let mut config = ClusterConfig::new(1, replicas.collect());

@@ -36,10 +36,10 @@ impl MemberProbe {
     }
 
     pub fn list_request(&self) -> Vec<u8> {
-        let mut list_request = Vec::new();
+        let mut payload = Vec::new();
         ChangeAddress { nonce: self.nonce, member: ReplicaId(0), to: None, only_tries: true }
-            .encode(&mut list_request);
-        list_request
+            .encode(&mut payload);
+        payload
     }
 
     /// Returns a request for the fields that the member list's wire format lacks.

@@ -6,7 +6,7 @@ use electrode::types::{OpNumber, View};
 use electrode::words::GateState;
 
 use super::observed::batch_ops;
-use super::{Ack, Checked, Checker, Committed, LeaderLog, Violation};
+use super::{Ack, Checked, Checker, Committed, LeaderLog};
 use crate::config::Durability;
 use crate::core::log::LogEntry;
 
@@ -33,17 +33,18 @@ impl Checker {
     ) -> Checked {
         let hashes = self.record_batch(payload);
         let replica = &mut self.replicas[node];
-        let bad = |detail: String| Err(Violation::new("C6", node, detail));
         if first.0 != replica.log.len() as u64 + 1 || hashes.len() as u64 != last.0 + 1 - first.0 {
-            return bad(format!(
-                "ops {first}..={last} ({} values) are handed over to a log that ends at op {}",
+            fail!(
+                "C6",
+                node,
+                "ops {first}..={last} ({} values) are appended to a log that ends at op {}",
                 hashes.len(),
                 replica.log.len()
-            ));
+            );
         }
         // U8: user space appends only while the gate is frozen.
         if last > replica.from_kernel && gate != GateState::Frozen {
-            return bad(format!("user space appends ops {first}..={last} while the kernel may"));
+            fail!("C6", node, "user space appends ops {first}..={last} while the gate is open");
         }
         replica.log.extend(hashes);
         Ok(())
@@ -62,20 +63,17 @@ impl Checker {
         let replica = &mut self.replicas[node];
         let view = replica.view;
         if !replica.leads || first.0 != replica.log.len() as u64 + 1 {
-            return Err(Violation::new(
-                "C6",
-                node,
-                format!("prepares op {first}, its log ends at op {}", replica.log.len()),
-            ));
+            fail!("C6", node, "prepares op {first}, its log ends at op {}", replica.log.len());
         }
         replica.log.extend(&hashes);
         let leader_log = self.leader_logs.get_mut(&view).expect("created when the leader opened its gate");
         if (leader_log.leader, leader_log.incarnation) != (node, replica.incarnation) {
             let LeaderLog { leader, incarnation, .. } = leader_log;
-            let detail = format!(
+            fail!(
+                "C5",
+                node,
                 "orders op {first} in view {view}, which replica {leader} (incarnation {incarnation}) leads"
             );
-            return Err(Violation::new("C5", node, detail));
         }
         leader_log.values.extend(hashes);
         Ok(())
@@ -97,9 +95,12 @@ impl Checker {
             Some(op) => match self.committed.get(..op.0 as usize) {
                 Some(committed) => log = committed.iter().map(|op| op.value).collect(),
                 None => {
-                    let detail =
-                        format!("installs a snapshot of op {op}; {} are committed", self.committed.len());
-                    return Err(Violation::new("C1", node, detail));
+                    fail!(
+                        "C1",
+                        node,
+                        "installs a snapshot of op {op}; {} are committed",
+                        self.committed.len()
+                    );
                 }
             },
             None => log.truncate(keep.0 as usize),
@@ -107,16 +108,14 @@ impl Checker {
         let kept = snapshot.unwrap_or(keep);
         for entry in entries {
             if entry.first.0 != log.len() as u64 + 1 {
-                let detail = format!("installs op {} behind op {}", entry.first, log.len());
-                return Err(Violation::new("C6", node, detail));
+                fail!("C6", node, "installs op {} behind op {}", entry.first, log.len());
             }
             log.extend(self.record_batch(&entry.payload));
         }
         let replica = &mut self.replicas[node];
         let committed = &self.committed[..replica.commit.0 as usize];
         if log.len() < committed.len() || log.iter().zip(committed).any(|(new, old)| *new != old.value) {
-            let detail = format!("installs a log of {} ops without committed ops", log.len());
-            return Err(Violation::new("C1", node, detail));
+            fail!("C1", node, "installs a log of {} ops without committed ops", log.len());
         }
         if snapshot.is_none() {
             replica.verified.1 = replica.verified.1.min(kept);
@@ -130,14 +129,15 @@ impl Checker {
     /// C8: before a new epoch starts, the drain has returned every op that the kernel acknowledged.
     pub(in super::super) fn on_open_epoch(&mut self, node: usize, opening: &Opening) -> Checked {
         let replica = &mut self.replicas[node];
-        let (promised, drained) = (replica.acked_by_kernel, replica.drained);
+        let (acked, drained) = (replica.acked_by_kernel, replica.drained);
         (replica.acked_by_kernel, replica.drained) = (OpNumber(0), OpNumber(0));
-        if promised > drained {
-            let detail = format!(
-                "the drain before epoch {} returned ops up to {drained}, op {promised} was acknowledged",
+        if acked > drained {
+            fail!(
+                "C8",
+                node,
+                "the drain before epoch {} returned ops up to {drained}, op {acked} was acknowledged",
                 opening.epoch
             );
-            return Err(Violation::new("C8", node, detail));
         }
         Ok(())
     }
@@ -146,29 +146,30 @@ impl Checker {
     pub(in super::super) fn check_ack(&mut self, node: usize, ack: Ack, kernel: &Kernel) -> Checked {
         let Ack { view, op } = ack;
         let Some(leader_log) = self.leader_logs.get(&view) else {
-            let detail = format!("acknowledges op {op} in view {view}, which nobody leads");
-            return Err(Violation::new("C2", node, detail));
+            fail!("C2", node, "acknowledges op {op} in view {view}, which nobody leads");
         };
         let replica = &mut self.replicas[node];
         if let Some((voted, last)) = replica.voted
             && view < voted
             && op > last
         {
-            let detail = format!(
+            fail!(
+                "C3",
+                node,
                 "acknowledges op {op} in view {view} after a vote for view {voted} with ops up to {last}"
             );
-            return Err(Violation::new("C3", node, detail));
         }
         let from = if replica.verified.0 == view { replica.verified.1.0 } else { 0 };
         for at in (from + 1..=op.0).map(OpNumber) {
             let ordered = leader_log.values.get(at.0 as usize - 1).copied();
             let held = replica.value(at, kernel);
             if ordered.is_none() || held != ordered {
-                let detail = format!(
+                fail!(
+                    "C2",
+                    node,
                     "acknowledges op {op} in view {view}, but for op {at} it holds {held:x?}, and the leader \
                      ordered {ordered:x?}"
                 );
-                return Err(Violation::new("C2", node, detail));
             }
         }
         if op.0 > from {
@@ -190,8 +191,7 @@ impl Checker {
     ) -> Checked {
         let members = self.members;
         if durable.is_some_and(|durable| ack.op > durable) {
-            let detail = format!("acknowledges op {}, its disk holds {durable:?}", ack.op);
-            return Err(Violation::new("C11", node, detail));
+            fail!("C11", node, "acknowledges op {}, its disk holds {durable:?}", ack.op);
         }
         let acks = self.acks.entry(ack.view).or_insert_with(|| vec![OpNumber(0); members]);
         acks[node] = acks[node].max(ack.op);
@@ -213,9 +213,7 @@ impl Checker {
         let (others, voters) = self.count_peer_acks(node, view, op);
         if 2 * (others + 1) <= voters {
             let acks = self.acks.get(&view);
-            let detail =
-                format!("op {op} has its quorum in view {view} with {others} acks of others: {acks:?}");
-            return Err(Violation::new("C4", node, detail));
+            fail!("C4", node, "op {op} has its quorum in view {view} with {others} peer acks: {acks:?}");
         }
         // A leader with a full disk may never announce this commit.
         if self.durability == Durability::Memory { self.record_commit(node, op) } else { Ok(()) }
@@ -236,16 +234,12 @@ impl Checker {
         if op.0 as usize > self.committed.len() {
             let view = self.replicas[node].view;
             let Some(durable) = leader_durable else {
-                let detail =
-                    format!("takes op {op} for committed, the group committed {}", self.committed.len());
-                return Err(Violation::new("C4", node, detail));
+                fail!("C4", node, "commits op {op}, but the group only {}", self.committed.len());
             };
             let own = self.durability == Durability::Memory || durable >= op;
             let (others, voters) = self.count_peer_acks(node, view, op);
             if 2 * (others + usize::from(own)) <= voters {
-                let detail =
-                    format!("commits op {op} in view {view} with {others} acks of others, own vote: {own}");
-                return Err(Violation::new("C4", node, detail));
+                fail!("C4", node, "commits op {op} in view {view} with {others} peer acks, own vote: {own}");
             }
         }
         self.record_commit(node, op)
@@ -256,17 +250,20 @@ impl Checker {
         let replica = &mut self.replicas[node];
         let from = replica.commit.0;
         if op.0 as usize > replica.log.len() {
-            let detail = format!("commits op {op}, its log ends at op {}", replica.log.len());
-            return Err(Violation::new("C1", node, detail));
+            fail!("C1", node, "commits op {op}, its log ends at op {}", replica.log.len());
         }
         for at in from as usize..op.0 as usize {
             let value = replica.log[at];
             match self.committed.get(at) {
                 Some(known) if known.value == value => {}
                 Some(known) => {
-                    let detail =
-                        format!("commits {value:x} as op {}, {:x} was committed there", at + 1, known.value);
-                    return Err(Violation::new("C1", node, detail));
+                    fail!(
+                        "C1",
+                        node,
+                        "commits {value:x} as op {}, {:x} was committed there",
+                        at + 1,
+                        known.value
+                    );
                 }
                 None => {
                     self.committed.push(self.contents[&value].clone());

@@ -20,6 +20,13 @@
 //! C7 (a passed frame is unmodified) holds in the model by construction. The fixtures of `electrode` check it
 //! on the real programs.
 
+/// Returns a violation of a rule from the enclosing function.
+macro_rules! fail {
+    ($rule:expr, $node:expr, $($text:tt)*) => {
+        return Err(super::Violation::new($rule, $node, format!($($text)*)))
+    };
+}
+
 mod log;
 mod observed;
 #[cfg(test)]
@@ -43,7 +50,7 @@ use observed::ObservedReplica;
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// C1 to C14, or `panic`.
+    /// A rule ID such as `C1`, or a kind of failure such as `panic`.
     pub checker: &'static str,
     /// The replica at which it was observed.
     pub node: usize,
@@ -101,6 +108,7 @@ struct LeaderLog {
 /// A committed op.
 #[derive(Clone, Debug)]
 pub struct Committed {
+    /// A hash of the other fields.
     pub value: u64,
     /// The cluster time of its batch.
     pub time_ms: u64,

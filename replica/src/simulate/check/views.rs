@@ -4,7 +4,7 @@ use electrode::types::{OpNumber, View};
 
 use super::super::disk::Disk;
 use super::observed::{ObservedReplica, batch_ops};
-use super::{Checked, Checker, LeaderLog, Violation};
+use super::{Checked, Checker, LeaderLog};
 use crate::config::Durability;
 use crate::core::LogState;
 use crate::wire::peer::{PeerMessage, Vote};
@@ -56,7 +56,7 @@ impl Checker {
     /// D10: a replica votes again without a recovery. Its log must be uncertain at worst, and a prefix of the log of `view`.
     pub(in super::super) fn on_resume_voting(&mut self, node: usize, view: View, disk: &Disk) -> Checked {
         if disk.identity.log_state() != LogState::Uncertain && disk.identity.timeline.is_first() {
-            return Err(Violation::new("C3", node, "resumes voting with an incomplete log".to_owned()));
+            fail!("C3", node, "resumes voting with an incomplete log");
         }
         (self.replicas[node].is_intact, self.replicas[node].last_normal_view) = (true, view);
         self.check_leader_prefix(node, "C3", view)
@@ -75,14 +75,15 @@ impl Checker {
         if differs.is_none() && log.len() <= leader_log.values.len() && log.len() >= leader_log.inherited {
             return Ok(());
         }
-        let detail = format!(
+        fail!(
+            checker,
+            node,
             "claims that it was normal in view {view}; its log ends at op {}, the view began with {} ops and ended \
              at op {}, first difference at {differs:?}",
             log.len(),
             leader_log.inherited,
             leader_log.values.len()
-        );
-        Err(Violation::new(checker, node, detail))
+        )
     }
 
     /// Checks a message to another replica.
@@ -107,12 +108,10 @@ impl Checker {
             return Ok(());
         }
         if !replica.is_intact {
-            let detail = format!("leaves for view {view} while it recovers");
-            return Err(Violation::new("C3", node, detail));
+            fail!("C3", node, "announces view {view} while it recovers");
         }
         if disk.state.is_none_or(|(saved, _)| saved < view) {
-            let detail = format!("leaves for view {view}, its disk says {:?}", disk.state);
-            return Err(Violation::new("C11", node, detail));
+            fail!("C11", node, "announces view {view}, but has persisted {:?}", disk.state);
         }
         if replica.voted.is_none_or(|(voted, _)| voted < view) {
             replica.voted = Some((view, OpNumber(replica.log.len() as u64)));
@@ -127,19 +126,20 @@ impl Checker {
             return Ok(());
         }
         let Vote { last_normal_view, last_op, .. } = vote;
-        let bad = |detail: String| Err(Violation::new("C3", node, detail));
         if last_normal_view != replica.last_normal_view {
-            return bad(format!(
-                "votes as last normal in view {last_normal_view}, it was so in view {}",
+            fail!(
+                "C3",
+                node,
+                "votes with last normal view {last_normal_view}, not {}",
                 replica.last_normal_view
-            ));
+            );
         }
         if last_op.0 as usize != replica.log.len() {
-            return bad(format!("votes with ops up to {last_op}, it holds {}", replica.log.len()));
+            fail!("C3", node, "votes with ops up to {last_op}, it holds {}", replica.log.len());
         }
         let (view, op) = replica.acked;
         if view == last_normal_view && op > last_op {
-            return bad(format!("votes with ops up to {last_op}; in view {view} it acknowledged op {op}"));
+            fail!("C3", node, "votes with ops up to {last_op}; in view {view} it acknowledged op {op}");
         }
         self.check_leader_prefix(node, "C3", last_normal_view)
     }
@@ -155,20 +155,21 @@ impl Checker {
     ) -> Checked {
         let replica = &mut self.replicas[node];
         if replica.log.len() as u64 != last.0 {
-            let detail = format!("opens at op {last}, its log ends at op {}", replica.log.len());
             let checker =
                 if replica.is_intact && replica.view == View(0) && last.0 == 0 { "C11" } else { "C6" };
-            return Err(Violation::new(checker, node, detail));
+            fail!(checker, node, "opens at op {last}, its log ends at op {}", replica.log.len());
         }
         let keeps_log = self.durability != Durability::Memory;
         if disk.state.is_none_or(|(saved, normal)| saved != view || keeps_log && normal != view) {
-            let detail = format!("opens in view {view}, its disk says {:?}", disk.state);
-            return Err(Violation::new("C11", node, detail));
+            fail!("C11", node, "opens in view {view}, but has persisted {:?}", disk.state);
         }
         if replica.acked.0 == view && replica.acked.1 > last {
-            let detail =
-                format!("opens at op {last} in view {view}, where it acknowledged op {}", replica.acked.1);
-            return Err(Violation::new("C2", node, detail));
+            fail!(
+                "C2",
+                node,
+                "opens at op {last} in view {view}, where it acknowledged op {}",
+                replica.acked.1
+            );
         }
         (replica.view, replica.leads) = (view, leads);
         (replica.last_normal_view, replica.is_intact, replica.is_rolled_back) = (view, true, false);
@@ -178,9 +179,11 @@ impl Checker {
             let leader_log =
                 LeaderLog { leader: node, incarnation: replica.incarnation, inherited: values.len(), values };
             if let Some(LeaderLog { leader, incarnation, .. }) = self.leader_logs.insert(view, leader_log) {
-                let detail =
-                    format!("leads view {view}, which replica {leader} (incarnation {incarnation}) has led");
-                return Err(Violation::new("C5", node, detail));
+                fail!(
+                    "C5",
+                    node,
+                    "leads view {view}, which replica {leader} (incarnation {incarnation}) has led"
+                );
             }
             return Ok(());
         }

@@ -185,14 +185,14 @@ impl Runner {
                 let disk = Disk::replacement(world.nodes[*node].incarnation);
                 world.stopped_host(*node)?.backup = Some(DiskBackup { disk, is_due: true });
             }
-            Command::Damage(node) => {
+            Command::CorruptSynced(node) => {
                 let bugs = world.bugs;
                 world.stopped_host(*node)?.disk.damage(bugs);
             }
-            Command::Tear(node) => world.stopped_host(*node)?.disk.tear(),
+            Command::TearLastBatch(node) => world.stopped_host(*node)?.disk.tear(),
             Command::Slow { node, ms } => world.nodes[*node].sync_delay_ns = ms * MS,
             Command::BootstrapAgain(nodes) => return world.bootstrap_again(nodes),
-            Command::Remove(node) => world.request_removal(*node, false),
+            Command::Demote(node) => world.request_removal(*node, false),
             Command::Forget(node) => {
                 world.nodes[*node].restart = RestartMode::Never;
                 world.request_removal(*node, true);

@@ -40,79 +40,35 @@ pub(super) struct Line {
     pub command: Command,
 }
 
+/// One step of a scenario. Numbers without a name are replica indexes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Command {
-    Propose {
-        to: usize,
-        name: String,
-    },
-    Retry {
-        to: usize,
-        name: String,
-    },
-    Drop {
-        link: Link,
-        filter: PacketFilter,
-    },
-    Hold {
-        link: Link,
-        filter: PacketFilter,
-    },
-    Release {
-        link: Link,
-    },
-    Repeat {
-        from: usize,
-        to: usize,
-        filter: PacketFilter,
-    },
-    Replay {
-        link: Link,
-        filter: PacketFilter,
-    },
-    Forge {
-        from: usize,
-        to: usize,
-        filter: PacketFilter,
-    },
-    Heal {
-        node: Option<usize>,
-    },
+    Propose { to: usize, name: String },
+    Retry { to: usize, name: String },
+    Drop { link: Link, filter: PacketFilter },
+    Hold { link: Link, filter: PacketFilter },
+    Release { link: Link },
+    Repeat { from: usize, to: usize, filter: PacketFilter },
+    Replay { link: Link, filter: PacketFilter },
+    Forge { from: usize, to: usize, filter: PacketFilter },
+    Heal { node: Option<usize> },
     Pause(usize),
     Unpause(usize),
     FillSocket(usize),
     DrainSocket(usize),
-    Stall {
-        node: usize,
-        filter: PacketFilter,
-        step: String,
-    },
-    Resume {
-        node: usize,
-        filter: PacketFilter,
-    },
+    Stall { node: usize, filter: PacketFilter, step: String },
+    Resume { node: usize, filter: PacketFilter },
     Crash(usize),
     Restart(usize),
-    /// Backs up the data directory.
     BackUp(usize),
     Restore(usize),
-    /// Replaces a lost data directory.
     Replace(usize),
-    /// Corrupts the last batch, below the sync watermark.
-    Damage(usize),
-    /// Corrupts the last batch, beyond the sync watermark.
-    Tear(usize),
-    Slow {
-        node: usize,
-        ms: u64,
-    },
-    /// Bootstraps these replicas again. The others keep their directories.
+    CorruptSynced(usize),
+    TearLastBatch(usize),
+    Slow { node: usize, ms: u64 },
     BootstrapAgain(Vec<usize>),
-    /// An operator asks to remove this voter.
-    Remove(usize),
-    /// An operator asks to remove this member for good.
+    Demote(usize),
     Forget(usize),
-    /// A planned stop: a leader transfers leadership first.
     Stop(usize),
     Tick(u64),
     Expect(Expect),
@@ -232,8 +188,8 @@ impl LineParser<'_> {
             ["copy", node] => Command::BackUp(self.node(node)?),
             ["put", "back", node] => Command::Restore(self.node(node)?),
             ["replace", node] => Command::Replace(self.node(node)?),
-            ["damage", node] => Command::Damage(self.node(node)?),
-            ["tear", node] => Command::Tear(self.node(node)?),
+            ["damage", node] => Command::CorruptSynced(self.node(node)?),
+            ["tear", node] => Command::TearLastBatch(self.node(node)?),
             ["slow", node, ms] => {
                 Command::Slow { node: self.node(node)?, ms: number(ms).ok_or("`slow` takes milliseconds")? }
             }
@@ -242,7 +198,7 @@ impl LineParser<'_> {
                 Command::BootstrapAgain(nodes.iter().map(|node| self.node(node)).collect::<Result<_, _>>()?)
             }
             ["forget", node] => Command::Forget(self.node(node)?),
-            ["remove", node] => Command::Remove(self.node(node)?),
+            ["remove", node] => Command::Demote(self.node(node)?),
             ["stop", node] => Command::Stop(self.node(node)?),
             ["tick", ms] => Command::Tick(number(ms).ok_or("`tick` takes milliseconds")?),
             ["expect", ref filter @ ..] => Command::Expect(self.expect(filter)?),
