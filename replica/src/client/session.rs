@@ -43,7 +43,6 @@ pub use error::RequestError;
 pub(crate) use group::MIN_MTU_PAYLOAD_BYTES;
 pub use group::{CommandTooLong, Group};
 
-
 /// The action that the caller must take next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {

@@ -35,7 +35,7 @@ struct ListHeader {
     voters: U32,
 }
 
-/// A request to the leader to set a member's address, answered by a [`super::VoteAnswer`]. Without an
+/// A request to the leader to set a member's address, answered by a [`super::ChangeReply`]. Without an
 /// address, it asks any member for a [`MemberList`].
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct ChangeAddress {
