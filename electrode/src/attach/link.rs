@@ -1,4 +1,4 @@
-//! bpf_link: tcx and XDP. The link is a descriptor, so it goes away with its process however that ends.
+//! Attaches tcx and XDP programs with a `bpf_link`. A link is a descriptor, so it ends with its process.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};

@@ -4,6 +4,8 @@ use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::PathBuf;
 
+use crate::sys::checked;
+
 /// From `enum fsconfig_command`.
 const FSCONFIG_CMD_CREATE: libc::c_uint = 6;
 
@@ -19,11 +21,9 @@ impl BpfFs {
         let context = descriptor(unsafe { libc::syscall(libc::SYS_fsopen, c"bpf".as_ptr(), 1) })?;
         let (null, context_fd) = (std::ptr::null::<u8>(), context.as_raw_fd());
         // SAFETY: an open descriptor, and a command that takes nothing else.
-        let result =
-            unsafe { libc::syscall(libc::SYS_fsconfig, context_fd, FSCONFIG_CMD_CREATE, null, null, 0) };
-        if result != 0 {
-            return Err(io::Error::last_os_error());
-        }
+        checked(unsafe {
+            libc::syscall(libc::SYS_fsconfig, context_fd, FSCONFIG_CMD_CREATE, null, null, 0)
+        })?;
         // The new descriptor is not close-on-exec, so that children inherit it.
         // SAFETY: `context_fd` is open.
         descriptor(unsafe { libc::syscall(libc::SYS_fsmount, context_fd, 0, 0) }).map(Self)
@@ -36,9 +36,6 @@ impl BpfFs {
 }
 
 fn descriptor(result: libc::c_long) -> io::Result<OwnedFd> {
-    if result < 0 {
-        return Err(io::Error::last_os_error());
-    }
     // SAFETY: the descriptor is new and has no other owner.
-    Ok(unsafe { OwnedFd::from_raw_fd(result as libc::c_int) })
+    Ok(unsafe { OwnedFd::from_raw_fd(checked(result)? as libc::c_int) })
 }

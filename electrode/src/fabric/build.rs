@@ -12,7 +12,7 @@ use super::{
     host_is_ready, port_name,
 };
 
-/// Bridged packets would otherwise run through iptables, where that is loaded: slower, and some are dropped.
+/// These send bridged packets through iptables, which slows them down and drops some.
 const BRIDGE_NETFILTER: [&str; 3] = [
     "net/bridge/bridge-nf-call-iptables",
     "net/bridge/bridge-nf-call-ip6tables",
@@ -24,7 +24,7 @@ pub(super) fn validate(config: &FabricConfig) -> Result<(), FabricError> {
     if !(1..=FabricConfig::HOSTS_MAX).contains(&config.hosts) {
         return invalid(format!("{} hosts: must be 1 to {}", config.hosts, FabricConfig::HOSTS_MAX));
     }
-    // IPv6 is switched off by the kernel on links below its minimum.
+    // IPv6 is switched off by the kernel on links with an MTU below 1280.
     let mtu_min = match config.family {
         Family::V4 => 68,
         Family::V6 => 1280,

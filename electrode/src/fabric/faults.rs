@@ -24,8 +24,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::delay::{DelayRange, DelayThread};
+use self::delay::DelayRange;
 use self::object::Object;
+use super::relay::RelayThread;
 use super::{Fabric, FabricError, netlink, port_name};
 use crate::attach::{self, Attached};
 use crate::config::TcMechanism;
@@ -77,7 +78,7 @@ pub struct Faults {
     _attached: Vec<Attached>,
     object: Object,
     delay: Arc<DelayRange>,
-    _delay_thread: DelayThread,
+    _delay_thread: RelayThread,
     hosts: usize,
 }
 
@@ -119,7 +120,7 @@ impl Faults {
 
         let object = Object::load(delay_in)?;
         let delay = Arc::new(DelayRange::new(DEFAULT_DELAY));
-        let delay_thread = DelayThread::start(delay_out, Arc::clone(&delay))?;
+        let delay_thread = delay::start(delay_out, Arc::clone(&delay))?;
         let mut attached =
             vec![attach::tc(object.release(), delay_in, Direction::Ingress, TcMechanism::Auto)?];
         for host in 0..hosts {

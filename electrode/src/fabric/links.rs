@@ -8,18 +8,16 @@ mod port;
 mod uplink;
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use self::port::{FRAME_BYTES_MAX, Port, VNET_HEADER_BYTES};
 use self::uplink::Uplink;
 use super::netlink::Netlink;
+use super::relay::{self, RelayThread, STOP_CHECK};
 use super::{Fabric, FabricError, port_name};
 
-/// The longest time that the relay takes to notice that it should stop.
-const STOP_CHECK: Duration = Duration::from_millis(20);
 /// Frames read from one port before the relay turns to the next.
 const BURST: usize = 256;
 
@@ -63,20 +61,17 @@ impl LinkProfile {
 #[must_use = "dropping it disconnects the hosts"]
 #[non_exhaustive]
 pub struct EmulatedLinks {
-    stop: Arc<AtomicBool>,
-    relay: Option<JoinHandle<()>>,
+    relay: Option<RelayThread>,
 }
 
 // Only `drop` uses the thread handle. Released types that hold the links are unwind safe.
 impl std::panic::UnwindSafe for EmulatedLinks {}
 impl std::panic::RefUnwindSafe for EmulatedLinks {}
 
+// The released API includes this impl.
 impl Drop for EmulatedLinks {
     fn drop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        if let Some(relay) = self.relay.take() {
-            let _ = relay.join();
-        }
+        self.relay = None;
     }
 }
 
@@ -113,13 +108,8 @@ impl Fabric {
             }
             Ok::<_, FabricError>(ports)
         })??;
-        let stop = Arc::new(AtomicBool::new(false));
-        let stopped = Arc::clone(&stop);
-        let relay = thread::Builder::new()
-            .name("fabric-links".into())
-            .spawn(move || relay(&ports, profile, &stopped))
-            .map_err(|e| FabricError::kernel("start a thread", e))?;
-        Ok(EmulatedLinks { stop, relay: Some(relay) })
+        let thread = RelayThread::spawn("fabric-links", move |stop| run(&ports, profile, stop))?;
+        Ok(EmulatedLinks { relay: Some(thread) })
     }
 
     /// Returns the byte counters of host `i`, with or without emulated links.
@@ -132,7 +122,7 @@ impl Fabric {
     }
 }
 
-fn relay(ports: &[Port], profile: LinkProfile, stop: &AtomicBool) {
+fn run(ports: &[Port], profile: LinkProfile, stop: &AtomicBool) {
     let delay = profile.rtt / 2;
     // Frames that are due within 1 % of the delay share a wake-up.
     let slack = delay / 100;
@@ -168,7 +158,7 @@ fn relay(ports: &[Port], profile: LinkProfile, stop: &AtomicBool) {
             // No new frame can be due earlier, and the kernel timestamps them, so they need not wake this thread.
             thread::sleep(wait);
         } else {
-            port::wait(ports, wait);
+            relay::wait(ports.iter().map(|port| &port.socket), wait);
         }
     }
 }

@@ -38,6 +38,7 @@ mod links;
 mod netlink;
 pub mod netns;
 mod offload;
+mod relay;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

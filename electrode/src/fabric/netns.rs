@@ -101,13 +101,13 @@ impl NetNs {
         command
     }
 
-    /// Makes `command` start its process inside the namespace, and that process die (SIGKILL) with the
-    /// thread that spawns it.
+    /// Makes `command` start its process inside the namespace. The process gets SIGKILL when the thread
+    /// that spawned it exits.
     ///
-    /// **With the thread, not the process**: that is how the kernel defines `PR_SET_PDEATHSIG`. Spawn from
-    /// the main thread, or from one that lives as long as the child should. A process that changes its
-    /// credentials afterwards or executes a setuid program loses the signal; and since user and group of
-    /// a [`Command`] are set before it enters the namespace, leave them alone here.
+    /// **The signal depends on the thread, not the process** (`PR_SET_PDEATHSIG`). Spawn from the main
+    /// thread, or from one that lives as long as the child should. A child that changes its credentials or
+    /// executes a setuid program loses the signal. Do not set the user or group of the [`Command`], because
+    /// they take effect before the child enters the namespace.
     ///
     /// The command holds the namespace open until it is dropped. The child sees the file systems of its
     /// parent, `/sys` included: there `/sys/class/net` shows the parent's interfaces. Use netlink,

@@ -21,7 +21,7 @@ pub(crate) struct Netlink<M = RouteNetlinkMessage> {
 }
 
 impl Netlink {
-    /// For links, addresses, routes and neighbours.
+    /// Opens a socket for links, addresses, routes and neighbours.
     pub(crate) fn open() -> io::Result<Self> {
         Self::connect(NETLINK_ROUTE)
     }

@@ -47,7 +47,7 @@ pub(crate) trait NextHops: Send + Sync + 'static {
     fn set_ipsec_active(&self, active: bool);
 }
 
-/// Follows the tables until it is dropped.
+/// A thread that follows the link, route and neighbour tables. Dropping this value stops it.
 pub(crate) struct Watcher {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,

@@ -17,8 +17,8 @@ use crate::error::{Error, Result};
 const SCAN_INTERVAL: Duration = Duration::from_micros(200);
 /// Success needs this many consecutive scans without a new or privileged thread.
 const CLEAN_SCANS: u32 = 3;
-/// How long a thread may sit in a system call that no signal interrupts, or block signals, which every thread does
-/// for a moment while it starts.
+/// How long to wait for a thread that is in an uninterruptible system call or blocks signals. Every thread
+/// blocks them briefly while it starts.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout also requires this many scans, because elapsed time means little on an overloaded machine.
 const TIMEOUT_SCANS: u32 = 1000;

@@ -37,14 +37,14 @@ fn checked(result: libc::c_long) -> Result<(), i32> {
 fn read() -> Result<[Word; 2], i32> {
     let header = Header { version: VERSION_3, pid: 0 };
     let mut words = [Word::default(); 2];
-    // SAFETY: the two structures of version 3 of the interface.
+    // SAFETY: the header and the two data words have the layout of capability version 3.
     checked(unsafe { libc::syscall(libc::SYS_capget, ptr::from_ref(&header), words.as_mut_ptr()) })?;
     Ok(words)
 }
 
 fn write(words: &[Word; 2]) -> Result<(), i32> {
     let header = Header { version: VERSION_3, pid: 0 };
-    // SAFETY: the two structures of version 3 of the interface, which change this thread alone.
+    // SAFETY: the header and the two data words have the layout of capability version 3.
     checked(unsafe { libc::syscall(libc::SYS_capset, ptr::from_ref(&header), words.as_ptr()) })
 }
 

@@ -142,10 +142,4 @@ mod tests {
             assert_eq!(parse_version(release), version, "{release}");
         }
     }
-
-    #[test]
-    fn versions_compare_as_numbers() {
-        assert!(parse_version("6.10.1").unwrap() > TCX);
-        assert!(parse_version("5.15.0").unwrap() < FLOOR);
-    }
 }

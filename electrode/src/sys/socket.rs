@@ -12,6 +12,15 @@ pub use emulated::{MSG_WAITFORONE, mmsghdr, recvmmsg, sendmmsg};
 pub use libc::{MSG_WAITFORONE, mmsghdr, recvmmsg, sendmmsg};
 use socket2::SockRef;
 
+/// Sets a socket option whose value is an `int`.
+#[cfg(target_os = "linux")]
+#[cfg_attr(portable, allow(dead_code))]
+pub(crate) fn set_option(fd: std::os::fd::RawFd, level: i32, option: i32, value: i32) -> io::Result<()> {
+    let size = size_of_val(&value) as libc::socklen_t;
+    // SAFETY: the pointer and the size describe `value`.
+    super::checked(unsafe { libc::setsockopt(fd, level, option, (&raw const value).cast(), size) }).map(drop)
+}
+
 /// One of a socket's buffers.
 #[derive(Copy, Clone, Debug)]
 pub enum Buffer {
@@ -41,10 +50,7 @@ impl Buffer {
                 Self::Receive => libc::SO_RCVBUFFORCE,
                 Self::Send => libc::SO_SNDBUFFORCE,
             };
-            let (fd, value) = (socket.as_fd().as_raw_fd(), bytes as libc::c_int);
-            let size = size_of_val(&value) as libc::socklen_t;
-            // SAFETY: the pointer and the size describe `value`.
-            if unsafe { libc::setsockopt(fd, libc::SOL_SOCKET, option, (&raw const value).cast(), size) } == 0
+            if set_option(socket.as_fd().as_raw_fd(), libc::SOL_SOCKET, option, bytes as libc::c_int).is_ok()
             {
                 return;
             }

@@ -1,8 +1,10 @@
 //! The request-response channel between the guard and its owner.
 
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
+
+use socket2::{Domain, Socket, Type};
 
 use super::process::{Request, Response};
 
@@ -52,22 +54,9 @@ impl Channel {
 
 /// Creates a socket pair that preserves message boundaries. The first socket has a receive timeout.
 pub(super) fn pair(timeout: Duration) -> io::Result<[OwnedFd; 2]> {
-    let mut fds = [0; 2];
-    let kind = libc::SOCK_SEQPACKET | libc::SOCK_CLOEXEC;
-    // SAFETY: `fds` has room for two descriptors.
-    if unsafe { libc::socketpair(libc::AF_UNIX, kind, 0, fds.as_mut_ptr()) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the descriptors are new and have no other owner.
-    let [ours, theirs] = fds.map(|fd| unsafe { OwnedFd::from_raw_fd(fd) });
-    let wait = libc::timeval { tv_sec: timeout.as_secs() as _, tv_usec: timeout.subsec_micros() as _ };
-    // SAFETY: the pointer and the size describe `wait`.
-    let set = unsafe {
-        let bytes = size_of_val(&wait) as libc::socklen_t;
-        let (fd, value) = (ours.as_raw_fd(), (&raw const wait).cast());
-        libc::setsockopt(fd, libc::SOL_SOCKET, libc::SO_RCVTIMEO, value, bytes)
-    };
-    if set != 0 { Err(io::Error::last_os_error()) } else { Ok([ours, theirs]) }
+    let (ours, theirs) = Socket::pair(Domain::UNIX, Type::SEQPACKET, None)?;
+    ours.set_read_timeout(Some(timeout))?;
+    Ok([ours.into(), theirs.into()])
 }
 
 #[cfg(test)]

@@ -7,6 +7,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use socket2::{Domain, SockFilter, Socket, Type};
 
 use crate::fabric::netlink::Mac;
+use crate::fabric::relay;
+use crate::sys::socket::set_option;
 
 pub(super) const VNET_HEADER_BYTES: usize = 10;
 const HEADERS_BYTES: usize = VNET_HEADER_BYTES + libc::ETH_HLEN as usize;
@@ -15,7 +17,7 @@ pub(super) const FRAME_BYTES_MAX: usize = HEADERS_BYTES + (1 << 17);
 const SOCKET_BUFFER_BYTES: libc::c_int = 64 << 20;
 
 pub(super) struct Port {
-    socket: Socket,
+    pub socket: Socket,
     host: Mac,
 }
 
@@ -29,28 +31,13 @@ struct Timestamp {
 impl Port {
     /// Opens the port of `host`. It receives multicasts, and unicasts for the hosts up to `last_host`.
     pub fn open(ifindex: u32, host: Mac, last_host: Mac) -> io::Result<Self> {
-        let check = |result| if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) };
         let socket = Socket::new(Domain::PACKET, Type::RAW.nonblocking(), None)?;
         let fd = socket.as_raw_fd();
         socket.attach_filter(&filter(last_host))?;
-        for (level, name, value) in [
-            (libc::SOL_PACKET, libc::PACKET_VNET_HDR, 1),
-            (libc::SOL_PACKET, libc::PACKET_IGNORE_OUTGOING, 1),
-            (libc::SOL_SOCKET, libc::SO_TIMESTAMPNS, 1),
-            (libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, SOCKET_BUFFER_BYTES),
-            (libc::SOL_SOCKET, libc::SO_SNDBUFFORCE, SOCKET_BUFFER_BYTES),
-        ] {
-            let size = size_of_val(&value) as libc::socklen_t;
-            // SAFETY: the pointer and the size describe `value`.
-            check(unsafe { libc::setsockopt(fd, level, name, (&raw const value).cast(), size) })?;
-        }
-        // SAFETY: all zeros are a valid `sockaddr_ll`.
-        let mut address: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
-        address.sll_family = libc::AF_PACKET as u16;
-        address.sll_protocol = (libc::ETH_P_ALL as u16).to_be();
-        address.sll_ifindex = ifindex as libc::c_int;
-        // SAFETY: the pointer and the size describe `address`.
-        check(unsafe { libc::bind(fd, (&raw const address).cast(), size_of_val(&address) as _) })?;
+        set_option(fd, libc::SOL_PACKET, libc::PACKET_VNET_HDR, 1)?;
+        set_option(fd, libc::SOL_SOCKET, libc::SO_TIMESTAMPNS, 1)?;
+        set_option(fd, libc::SOL_SOCKET, libc::SO_SNDBUFFORCE, SOCKET_BUFFER_BYTES)?;
+        relay::bind(&socket, ifindex, SOCKET_BUFFER_BYTES)?;
         Ok(Self { socket, host })
     }
 
@@ -96,17 +83,7 @@ fn filter(last_host: Mac) -> [SockFilter; 6] {
     ]
 }
 
-/// Waits until a port has a frame or the timeout expires.
-pub(super) fn wait(ports: &[Port], timeout: Duration) {
-    let entry = |port: &Port| libc::pollfd { fd: port.socket.as_raw_fd(), events: libc::POLLIN, revents: 0 };
-    let mut entries: Vec<_> = ports.iter().map(entry).collect();
-    let timeout = libc::timespec { tv_sec: timeout.as_secs() as _, tv_nsec: timeout.subsec_nanos().into() };
-    // SAFETY: the entries and the timeout outlive the call.
-    unsafe { libc::ppoll(entries.as_mut_ptr(), entries.len() as _, &raw const timeout, std::ptr::null()) };
-}
-
 /// A `virtio_net_hdr` can describe a UDP GSO batch since Linux 6.2.
 pub(super) fn supports_udp_gso() -> bool {
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    release.split(['.', '-']).map_while(|number| number.parse::<u32>().ok()).ge([6, 2])
+    crate::probe::kernel_version() >= Some((6, 2))
 }

@@ -1,6 +1,5 @@
 //! The control messages that carry the segment size for UDP GSO and GRO.
 
-use std::mem;
 use std::os::fd::RawFd;
 
 /// Room for a control message with one number.
@@ -50,16 +49,5 @@ pub unsafe fn segment_size(header: &libc::msghdr) -> Option<usize> {
 
 /// Sets UDP_GRO (Linux 5.0), and returns whether that succeeded.
 pub fn set_gro(fd: RawFd, enabled: bool) -> bool {
-    let enabled = libc::c_int::from(enabled);
-    // SAFETY: a pointer to an int and its size.
-    let result = unsafe {
-        libc::setsockopt(
-            fd,
-            libc::SOL_UDP,
-            libc::UDP_GRO,
-            (&raw const enabled).cast(),
-            mem::size_of::<libc::c_int>() as libc::socklen_t,
-        )
-    };
-    result == 0
+    crate::sys::socket::set_option(fd, libc::SOL_UDP, libc::UDP_GRO, enabled.into()).is_ok()
 }

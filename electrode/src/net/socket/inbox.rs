@@ -120,7 +120,7 @@ impl Ring {
         for (i, message) in messages[..received as usize].iter().enumerate() {
             let bytes = message.msg_len as usize;
             let truncated = message.msg_hdr.msg_flags & libc::MSG_TRUNC != 0;
-            // SAFETY: the header was just received, and its control buffer is in `self`.
+            // SAFETY: the header was just received, and its control buffer is in `controls`.
             let segment = if gro { unsafe { control::segment_size(&message.msg_hdr) } } else { None };
             self.sources[i].bytes = message.msg_hdr.msg_namelen;
             oversized += self.split(i, bytes, segment.unwrap_or(bytes), truncated);

@@ -66,31 +66,14 @@ fn receive_unsplit(socket: &BatchSocket, n: usize) -> Vec<Vec<u8>> {
     let mut buffer = vec![0; 1 << 16];
     (0..n)
         .map(|_| {
-            let buffer = &mut buffer[..];
-            // SAFETY: a buffer of our own and its length.
-            let received = unsafe {
-                libc::recv(socket.socket().as_raw_fd(), buffer.as_mut_ptr().cast(), buffer.len(), 0)
-            };
-            assert!(received >= 0, "{}", io::Error::last_os_error());
-            buffer[..received as usize].to_vec()
+            io::Read::read(&mut socket.socket(), &mut buffer).map(|bytes| buffer[..bytes].to_vec()).unwrap()
         })
         .collect()
 }
 
 #[cfg(not(portable))]
 fn enable_option(socket: &BatchSocket, level: libc::c_int, option: libc::c_int) {
-    let one: libc::c_int = 1;
-    // SAFETY: a pointer to an int and its size.
-    let set = unsafe {
-        libc::setsockopt(
-            socket.socket().as_raw_fd(),
-            level,
-            option,
-            (&raw const one).cast(),
-            size_of::<libc::c_int>() as libc::socklen_t,
-        )
-    };
-    assert_eq!(set, 0, "{}", io::Error::last_os_error());
+    crate::sys::socket::set_option(socket.socket().as_raw_fd(), level, option, 1).unwrap();
 }
 
 /// Queues datagrams of the given lengths, each filled with its index.
