@@ -3,7 +3,6 @@
 use std::net::UdpSocket;
 
 use electrode::Endpoint;
-use electrode::abi::Verdict;
 use electrode::config::{Backend, EndpointConfig, Offloads};
 use electrode::fabric::Fabric;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
@@ -50,6 +49,10 @@ pub fn skip_greeting(receivers: &[UdpSocket]) {
     }
 }
 
-pub fn count(endpoint: &Endpoint, verdict: Verdict) -> u64 {
-    endpoint.stats().unwrap().kernel(verdict)
+/// Returns a leader that has resolved all of its peers, and their empty sockets.
+pub fn resolved_leader(fabric: &Fabric, n: usize) -> (Endpoint, Vec<UdpSocket>) {
+    let (mut leader, receivers) = (leader(fabric, n), receivers(fabric, n));
+    resolve(&mut leader, followers_of(n));
+    skip_greeting(&receivers);
+    (leader, receivers)
 }

@@ -5,7 +5,8 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use electrode::fabric::NetNs;
 use libbpf_sys::{bpf_insn, bpf_tc_hook, bpf_tc_opts};
 
-use super::foreign::{EXIT, MOV64_IMM, MOV64_REG, attach, ifindex, insn, load, owned, program_id};
+use super::foreign::{EXIT, MOV64_IMM, MOV64_REG, attach, insn, load, owned, program_id};
+use super::raw::ifindex;
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum AttachPoint {

@@ -8,6 +8,8 @@ use std::process::Output;
 use electrode::fabric::NetNs;
 use libbpf_sys::bpf_insn;
 
+use super::raw::ifindex;
+
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum ForeignHook {
     TcxIngress,
@@ -39,12 +41,12 @@ pub(super) const MOV64_IMM: u8 = 0xb7;
 pub(super) const MOV64_REG: u8 = 0xbf;
 pub(super) const EXIT: u8 = 0x95;
 
-/// `return value`.
+/// Builds the program `return value`.
 fn always(value: i32) -> Vec<bpf_insn> {
     vec![insn(MOV64_IMM, 0, value), insn(EXIT, 0, 0)]
 }
 
-/// Drops IPv4 datagrams to one address and port, passes everything else on: for TC.
+/// Builds a TC program that drops IPv4 datagrams to one address and port.
 fn drops(to: SocketAddr) -> Vec<bpf_insn> {
     const LD_ABS_W: u8 = 0x20;
     const LD_ABS_H: u8 = 0x28;
@@ -139,16 +141,10 @@ impl Foreign {
     }
 }
 
-/// Index of an interface of this thread's namespace.
-pub fn ifindex(name: &str) -> u32 {
-    let found = electrode::Interface::all().unwrap().into_iter().find(|i| i.name == name);
-    found.unwrap_or_else(|| panic!("no {name}")).index
-}
-
 pub(super) fn program_id(program: &OwnedFd) -> u32 {
     let mut info = libbpf_sys::bpf_prog_info::default();
     let mut bytes = size_of_val(&info) as u32;
-    // SAFETY: zeroed information of the size that is stated asks for no arrays.
+    // SAFETY: the pointer and the size describe `info`, whose array pointers are null.
     let result =
         unsafe { libbpf_sys::bpf_prog_get_info_by_fd(program.as_raw_fd(), &raw mut info, &raw mut bytes) };
     assert_eq!(result, 0);

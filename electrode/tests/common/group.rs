@@ -3,13 +3,15 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use electrode::abi::Verdict;
 use electrode::auth::{Key, Keys, SECRET_BYTES};
-use electrode::config::EndpointConfig;
-use electrode::fabric::Fabric;
-use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::config::{Backend, EndpointConfig};
+use electrode::fabric::{Fabric, Family};
+use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::{Endpoint, Event, Round};
 
-use super::hosts::DEADLINE;
+use super::hosts::{DEADLINE, fabric};
+use super::mock_peer::MockPeer;
 
 pub const PORT: u16 = 7000;
 
@@ -18,21 +20,32 @@ pub fn members(fabric: &Fabric, n: usize) -> Vec<SocketAddr> {
     (0..n).map(|i| (fabric.host(i).addr(), PORT).into()).collect()
 }
 
-/// Opens member `i` on its host.
+/// Opens member `i` on the host that has its address, or else on host `i`.
 pub fn open(fabric: &Fabric, n: usize, i: usize, adjust: &dyn Fn(&mut EndpointConfig)) -> Endpoint {
     let mut config = EndpointConfig::new(members(fabric, n), ReplicaId(i as u8));
     config.log_slots = 256;
     config.quorum_window = 256;
     adjust(&mut config);
-    let opened = std::thread::scope(|s| {
-        s.spawn(|| {
-            fabric.host(i).netns().enter_current_thread().unwrap();
-            Endpoint::open(config)
-        })
-        .join()
-        .unwrap()
+    let host = fabric.hosts().iter().find(|host| host.addr() == config.members[i].ip());
+    let netns = host.unwrap_or(fabric.host(i)).netns();
+    netns.run(|| Endpoint::open(config)).unwrap().unwrap_or_else(|e| panic!("endpoint {i}: {e}"))
+}
+
+/// Opens member 1 as a follower of member 0 in view 0. The backend defaults to eBPF.
+pub fn open_follower(fabric: &Fabric, n: usize, adjust: &dyn Fn(&mut EndpointConfig)) -> Endpoint {
+    let mut follower = open(fabric, n, 1, &|c| {
+        c.backend = Backend::Ebpf;
+        adjust(c);
     });
-    opened.unwrap_or_else(|e| panic!("endpoint {i}: {e}"))
+    follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
+    follower
+}
+
+/// Returns two hosts with a mock leader and its follower.
+pub fn pair(adjust: &dyn Fn(&mut EndpointConfig)) -> (Fabric, MockPeer, Endpoint) {
+    let fabric = fabric(2, Family::V4);
+    let (leader, follower) = (MockPeer::new(&fabric, 0), open_follower(&fabric, 2, adjust));
+    (fabric, leader, follower)
 }
 
 /// A leader (member 0) and its followers, gates open in view 0.
@@ -47,36 +60,16 @@ pub fn group(fabric: &Fabric, n: usize, adjust: impl Fn(&mut EndpointConfig)) ->
 
 /// Returns a round of one op for all followers, which completes with `threshold` acks.
 pub fn round(n: usize, op: u64, commit: u64, threshold: u32) -> Round {
-    let peers = ReplicaSet::all(n).without(ReplicaId(0));
-    Round {
-        first: OpNumber(op),
-        last: OpNumber(op),
-        commit: OpNumber(commit),
-        tag: 0,
-        targets: peers,
-        voters: peers,
-        threshold,
-        independent: false,
-    }
+    Round { threshold, ..Round::majority(n, ReplicaId(0), OpNumber(op)..=OpNumber(op), OpNumber(commit)) }
 }
 
 /// Broadcasts op 1 and waits until every follower has acknowledged it.
 pub fn commit(endpoints: &mut [Endpoint], payload: &[u8]) {
     let n = endpoints.len();
-    let mut seen: Vec<Recorder> = (0..n).map(|_| Recorder::default()).collect();
-    let mut poll = |endpoints: &mut [Endpoint]| {
-        for (endpoint, seen) in endpoints.iter_mut().zip(&mut seen) {
-            seen.poll(endpoint);
-        }
-        !seen[0].quorums.is_empty()
-    };
-    // Polling renews the gate leases, which may have expired.
-    poll(endpoints);
+    let mut seen = vec![Recorder::default(); n];
+    poll_all(endpoints, &mut seen);
     endpoints[0].elec_broadcast(&round(n, 1, 0, n as u32 - 1), payload).unwrap();
-    let started = Instant::now();
-    while !poll(endpoints) {
-        assert!(started.elapsed() < DEADLINE, "no quorum");
-    }
+    poll_all_until(endpoints, &mut seen, "a quorum", |s| !s[0].quorums.is_empty());
 }
 
 /// A batch that a follower logged.
@@ -88,7 +81,7 @@ pub struct Entry {
 }
 
 /// Records an endpoint's events.
-#[derive(Default, Debug)]
+#[derive(Clone, Default, Debug)]
 pub struct Recorder {
     pub log: Vec<Entry>,
     pub commit: u64,
@@ -135,23 +128,27 @@ impl Recorder {
     }
 }
 
-/// Polls all members until the leader's events satisfy `done`. With clsact, a follower's gate lease expires
-/// after half a second without a poll (F2), and opening many endpoints can take longer than that.
+/// Polls every member once. This also renews the gate leases, which expire after half a second with clsact (F2).
+pub fn poll_all(endpoints: &mut [Endpoint], seen: &mut [Recorder]) {
+    for (endpoint, seen) in endpoints.iter_mut().zip(seen) {
+        seen.poll(endpoint);
+    }
+}
+
+/// Polls every member until their events satisfy `done`.
 pub fn poll_all_until(
     endpoints: &mut [Endpoint],
     seen: &mut [Recorder],
     what: &str,
-    done: impl Fn(&Recorder) -> bool,
+    done: impl Fn(&[Recorder]) -> bool,
 ) {
     let started = Instant::now();
     loop {
-        for (endpoint, seen) in endpoints.iter_mut().zip(seen.iter_mut()) {
-            seen.poll(endpoint);
-        }
-        if done(&seen[0]) {
+        poll_all(endpoints, seen);
+        if done(seen) {
             return;
         }
-        assert!(started.elapsed() < DEADLINE, "{what}: not after {DEADLINE:?}; seen {:?}", seen[0]);
+        assert!(started.elapsed() < DEADLINE, "{what}: not after {DEADLINE:?}; seen {seen:?}");
         endpoints[0].wait(Duration::from_millis(2), electrode::endpoint::WakePolicy::Eager).unwrap();
     }
 }
@@ -163,17 +160,26 @@ pub fn keys() -> Keys {
 /// Broadcasts ops with these payload lengths in one flush, and checks that every follower acknowledges and logs them.
 pub fn commit_together(endpoints: &mut [Endpoint], lengths: &[usize]) {
     let n = endpoints.len();
-    let mut seen: Vec<Recorder> = (0..n).map(|_| Recorder::default()).collect();
-    // Polling renews the gate leases, which may have expired.
-    poll_all_until(endpoints, &mut seen, "one poll", |_| true);
+    let mut seen = vec![Recorder::default(); n];
+    poll_all(endpoints, &mut seen);
     let entry = |(op, bytes): (u64, &usize)| Entry { first: op, last: op, payload: vec![op as u8; *bytes] };
     let entries: Vec<Entry> = (endpoints[1].last_op().0 + 1..).zip(lengths).map(entry).collect();
     for Entry { last, payload, .. } in &entries {
         endpoints[0].elec_broadcast(&round(n, *last, 0, n as u32 - 1), payload).unwrap();
     }
-    poll_all_until(endpoints, &mut seen, "quorums", |leader| leader.quorums.len() == entries.len());
+    poll_all_until(endpoints, &mut seen, "quorums", |s| s[0].quorums.len() == entries.len());
     for (follower, seen) in endpoints.iter_mut().zip(&mut seen).skip(1) {
         seen.poll(follower);
         assert_eq!(seen.log, entries);
     }
+}
+
+/// Returns how often the endpoint's programs gave this verdict.
+pub fn count(endpoint: &Endpoint, verdict: Verdict) -> u64 {
+    endpoint.stats().unwrap().kernel(verdict)
+}
+
+/// Returns how often user space rejected a packet with this verdict.
+pub fn refused(endpoint: &Endpoint, verdict: Verdict) -> u64 {
+    endpoint.stats().unwrap().refused.iter().filter(|(v, _)| *v == verdict).map(|(_, n)| n).sum()
 }

@@ -12,6 +12,16 @@ pub fn fabric(hosts: usize, family: Family) -> Fabric {
     Fabric::new(FabricConfig { hosts, family, ..FabricConfig::default() }).expect("a fabric")
 }
 
+/// Returns a fabric with TX checksum offload set on all hosts and on all bridge ports.
+pub fn fabric_with_offload(hosts: usize, family: Family, on_hosts: bool, on_ports: bool) -> Fabric {
+    let fabric = fabric(hosts, family);
+    for i in 0..hosts {
+        fabric.set_tx_checksum_offload(i, on_hosts).unwrap();
+        fabric.set_port_tx_checksum_offload(i, on_ports).unwrap();
+    }
+    fabric
+}
+
 /// Names of the interfaces in a namespace and the bytes that each has sent.
 pub fn interfaces(namespace: &NetNs) -> Vec<(String, u64)> {
     // /sys/class/net would show the namespace in which it was mounted.
@@ -30,7 +40,7 @@ pub fn has_interface(namespace: &NetNs, name: &str) -> bool {
 }
 
 /// Polls `is_done`, and panics after [`DEADLINE`].
-pub fn wait_until(what: &str, is_done: impl Fn() -> bool) {
+pub fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
     let started = Instant::now();
     while !is_done() {
         assert!(started.elapsed() < DEADLINE, "{what}: not after {DEADLINE:?}");

@@ -18,18 +18,8 @@ pub struct MapSnapshot(BTreeMap<&'static str, Vec<u8>>);
 impl MapSnapshot {
     /// Takes a snapshot of the only endpoint on `host`.
     pub fn of(host: &Host) -> Self {
-        let attached = host.netns().run(electrode::inspect::attachments).unwrap().unwrap();
-        let ids: Vec<_> = attached.iter().filter(|a| a.electrode).map(|a| a.program_id).collect();
-        let options = ProgInfoQueryOptions::default().include_map_ids(true);
-        let programs = ProgInfoIter::with_query_opts(options).filter(|p| ids.contains(&p.id));
-        let mut maps = BTreeMap::new();
-        for map in programs.flat_map(|program| program.map_ids) {
-            let map = MapHandle::from_map_id(map).unwrap();
-            if let Some(name) = MAPS.iter().find(|name| map.name() == **name) {
-                maps.entry(*name).or_insert_with(|| contents(&map));
-            }
-        }
-        assert_eq!(maps.len(), MAPS.len(), "no endpoint: {attached:?}");
+        let handles = endpoint_maps(host);
+        let mut maps = BTreeMap::from(MAPS.map(|name| (name, contents(&handles[name]))));
         let control = maps.get_mut("elec_control").expect("all maps were found");
         // Next hops and the gate lease change regardless of the packets under test.
         control[offset_of!(elec_control, next_hop)..].fill(0);
@@ -50,4 +40,14 @@ impl MapSnapshot {
 fn contents(map: &MapHandle) -> Vec<u8> {
     let element = |index: u32| map.lookup(&index.to_ne_bytes(), MapFlags::ANY).unwrap().unwrap();
     (0..map.max_entries()).flat_map(element).collect()
+}
+
+/// Opens the maps of the only endpoint on `host`.
+pub fn endpoint_maps(host: &Host) -> BTreeMap<String, MapHandle> {
+    let attached = host.netns().run(electrode::inspect::attachments).unwrap().unwrap();
+    let ids: Vec<_> = attached.iter().filter(|a| a.electrode).map(|a| a.program_id).collect();
+    let options = ProgInfoQueryOptions::default().include_map_ids(true);
+    let programs = ProgInfoIter::with_query_opts(options).filter(|p| ids.contains(&p.id));
+    let maps = programs.flat_map(|program| program.map_ids).map(|id| MapHandle::from_map_id(id).unwrap());
+    maps.map(|map| (map.name().to_string_lossy().into_owned(), map)).collect()
 }

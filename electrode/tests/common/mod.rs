@@ -64,15 +64,6 @@ pub fn privileged(test_name: &str) -> bool {
     }
 }
 
-/// Whether the kernel has tcx (6.6), which this test needs: use as [`privileged`].
-pub fn has_tcx(test_name: &str) -> bool {
-    let has = tcx();
-    if !has {
-        skip(test_name, "no tcx before 6.6");
-    }
-    has
-}
-
 /// Whether the kernel has tcx.
 pub fn tcx() -> bool {
     electrode::probe::kernel_version().is_some_and(|version| version >= electrode::probe::TCX)

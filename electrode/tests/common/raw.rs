@@ -1,7 +1,9 @@
 //! Socket calls that the standard library does not have.
 
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
+
+use socket2::{Domain, Socket, Type};
 
 /// Returns a system call's result, or panics with `errno`.
 #[track_caller]
@@ -26,29 +28,24 @@ pub fn set_option(socket: &impl AsRawFd, level: libc::c_int, option: libc::c_int
     check(set, &format!("option {option} of level {level}"));
 }
 
-fn interface_index(name: &str) -> libc::c_int {
+/// Returns the index of an interface in this thread's namespace.
+pub fn ifindex(name: &str) -> u32 {
     let name = std::ffi::CString::new(name).unwrap();
     // SAFETY: a terminated string.
     let index = unsafe { libc::if_nametoindex(name.as_ptr()) };
     assert_ne!(index, 0, "no interface {name:?}");
-    index as libc::c_int
+    index
 }
 
 /// A packet socket in this thread's namespace, bound to an interface. It receives frames of `protocol`, or with 0 none.
 pub fn packet_socket(interface: &str, protocol: u16) -> OwnedFd {
-    // Protocol 0: nothing is queued before the socket is bound.
-    // SAFETY: no pointers; the result is checked and nobody else owns it.
-    let socket = unsafe {
-        OwnedFd::from_raw_fd(check(
-            libc::socket(libc::AF_PACKET, libc::SOCK_RAW | libc::SOCK_CLOEXEC, 0),
-            "socket",
-        ))
-    };
+    // Without a protocol, nothing is queued before the socket is bound.
+    let socket = OwnedFd::from(Socket::new(Domain::PACKET, Type::RAW, None).unwrap());
     // SAFETY: all-zero is a valid sockaddr_ll.
     let mut addr: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
     addr.sll_family = libc::AF_PACKET as u16;
     addr.sll_protocol = protocol.to_be();
-    addr.sll_ifindex = interface_index(interface);
+    addr.sll_ifindex = ifindex(interface) as libc::c_int;
     // SAFETY: an address of the size that is stated.
     let bound =
         unsafe { libc::bind(socket.as_raw_fd(), (&raw const addr).cast(), size_of_val(&addr) as u32) };

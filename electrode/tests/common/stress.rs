@@ -6,6 +6,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use electrode::types::{OpNumber, ReplicaId, View};
+use electrode::{Endpoint, Event};
+
+use super::hosts::DEADLINE;
 use super::mock_peer::MockPeer;
 use super::raw::set_option;
 
@@ -14,16 +18,7 @@ pub fn grow_receive_buffer(socket: &UdpSocket) {
     set_option(socket, libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, 64 << 20);
 }
 
-/// Returns pseudo-random pauses that are the same in every run.
-pub fn pauses() -> impl Iterator<Item = Duration> {
-    let mut state = 1u64;
-    std::iter::repeat_with(move || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        Duration::from_nanos((state >> 33) % 30_000)
-    })
-}
-
-pub fn spin(time: Duration) {
+fn spin(time: Duration) {
     let started = Instant::now();
     while started.elapsed() < time {
         std::hint::spin_loop();
@@ -33,7 +28,7 @@ pub fn spin(time: Duration) {
 /// How far a sender runs ahead of the acknowledged op before it goes back.
 const WINDOW: u64 = 64;
 
-/// The follower's progress, shared by all senders. Tests use a new view each time they open the gate.
+/// The follower's progress, shared by all senders.
 #[derive(Default)]
 pub struct Progress {
     /// The view to prepare in and the last op that is acknowledged in it, in one word.
@@ -53,9 +48,36 @@ pub struct Next {
 impl Progress {
     const OP_BITS: u32 = 40;
 
-    /// Records that the gate was opened in `view` with its tail at `op`.
-    pub fn set(&self, view: u64, op: u64) {
-        self.word.store(view << Self::OP_BITS | op, Ordering::SeqCst);
+    /// Opens and freezes the gate while `proceed(view)` holds, and returns the tail at each view's freeze.
+    /// Each epoch has its own view, so an ack identifies its epoch.
+    pub fn cycle_gate(&self, follower: &mut Endpoint, proceed: impl Fn(&u64) -> bool) -> BTreeMap<u64, u64> {
+        let (mut drained, mut tails) = (Drained::default(), BTreeMap::new());
+        let mut rng = fastrand::Rng::with_seed(1);
+        for view in (0..).take_while(proceed) {
+            // The deadline is per epoch, because the total time depends on the machine.
+            let opened = Instant::now();
+            follower.gate().follow(View(view), ReplicaId(0), OpNumber(drained.last)).unwrap();
+            self.word.store(view << Self::OP_BITS | drained.last, Ordering::SeqCst);
+            let base = drained.last;
+            // Mostly user space only drains; sometimes it appends and acknowledges as well (U8).
+            let budget = if view % 4 == 0 { 64 } else { 0 };
+            while drained.last == base {
+                assert!(opened.elapsed() < DEADLINE, "nothing logged in view {view}: {:?}", follower.stats());
+                follower.elec_poll_message(budget, &mut |event| drained.record(&event)).unwrap();
+            }
+            spin(Duration::from_nanos(rng.u64(..30_000)));
+            let last = follower.gate().freeze(&mut |event| drained.record(&event)).unwrap();
+            assert_eq!(last.0, drained.last);
+            tails.insert(view, last.0);
+        }
+        tails
+    }
+
+    /// Asserts that each freeze returned every op that was acknowledged in its view (C8).
+    pub fn assert_drained(&self, tails: &BTreeMap<u64, u64>) {
+        for (view, op) in &self.acked() {
+            assert!(*op <= tails[view], "view {view}: op {op} was acked, the drain returned {}", tails[view]);
+        }
     }
 
     /// Advances `last`, which is the view and op of the sender's previous Prepare.
@@ -105,8 +127,28 @@ pub fn unique_payload(view: u64, op: u64, packet: u64) -> Vec<u8> {
 }
 
 #[track_caller]
-pub fn assert_unique_payload(view: u64, op: u64, payload: &[u8]) {
+fn assert_unique_payload(view: u64, op: u64, payload: &[u8]) {
     let word = |at: usize| u64::from_le_bytes(payload[at..at + 8].try_into().unwrap());
     assert_eq!((word(0), word(8)), (view, op), "a slot holds another op's payload");
     assert_eq!(payload, unique_payload(view, op, word(16)), "op {op}: torn payload");
+}
+
+/// Verifies the follower's log as it is drained (C6).
+#[derive(Default)]
+pub struct Drained {
+    pub last: u64,
+}
+
+impl Drained {
+    pub fn record(&mut self, event: &Event<'_>) {
+        if let Event::Logged { view, first, last, payload } = event {
+            assert_eq!(
+                (first.0, last.0),
+                (self.last + 1, self.last + 1),
+                "the log has a hole or a repetition"
+            );
+            assert_unique_payload(view.0, first.0, payload);
+            self.last = last.0;
+        }
+    }
 }

@@ -2,13 +2,12 @@
 
 use std::net::SocketAddr;
 
-use crate::common::broadcaster::{count, followers_of, leader, payloads, receivers, resolve, skip_greeting};
+use crate::common::broadcaster::{followers_of, payloads, resolve, resolved_leader};
 use crate::common::foreign::{Foreign, ForeignHook, clsact_drop, command};
-use crate::common::group::{PORT, Recorder, group, members, poll_all_until, round};
+use crate::common::group::{PORT, Recorder, count, group, members, poll_all, poll_all_until, round};
 use crate::common::hosts::fabric;
-use crate::common::{has_tcx, privileged};
 use electrode::abi::Verdict;
-use electrode::config::Backend;
+use electrode::config::{Backend, TcMechanism};
 use electrode::fabric::{Fabric, Family};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 use electrode::{Endpoint, Round};
@@ -24,10 +23,7 @@ fn send_round(leader: &mut Endpoint, n: usize, op: u64, targets: ReplicaSet) -> 
 fn every_subset(family: Family) {
     const N: usize = 5;
     let fabric = fabric(N, family);
-    let mut leader = leader(&fabric, N);
-    let receivers = receivers(&fabric, N);
-    resolve(&mut leader, followers_of(N));
-    skip_greeting(&receivers);
+    let (mut leader, receivers) = resolved_leader(&fabric, N);
     let copies_before = count(&leader, Verdict::CloneSent);
     let (mut templates, mut copies) = (0, 0);
     // The sender's own bit is ignored.
@@ -50,28 +46,13 @@ fn every_subset(family: Family) {
 
 #[test]
 fn lost_templates_are_detected() {
-    if !privileged("lost_templates_are_detected") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(3, Family::V4);
     fabric.pin_neighbours(0).unwrap();
-    let mut endpoints = group(&fabric, 3, |c| {
-        c.backend = Backend::Ebpf;
-        c.tc = electrode::config::TcMechanism::Clsact;
-    });
-    let mut seen = Recorder::default();
+    let mut endpoints = group(&fabric, 3, |c| (c.backend, c.tc) = (Backend::Ebpf, TcMechanism::Clsact));
+    let mut seen = vec![Recorder::default(); 3];
     endpoints[0].elec_broadcast(&round(3, 1, 0, 2), b"1").unwrap();
-    let mut others: Vec<_> = (0..2).map(|_| Recorder::default()).collect();
-    let step = |endpoints: &mut Vec<Endpoint>, seen: &mut Recorder, others: &mut Vec<Recorder>, last: u64| {
-        wait_until_mut("quorum", || {
-            seen.poll(&mut endpoints[0]);
-            for (endpoint, seen) in endpoints[1..].iter_mut().zip(others.iter_mut()) {
-                seen.poll(endpoint);
-            }
-            seen.quorums.last() == Some(&last)
-        });
-    };
-    step(&mut endpoints, &mut seen, &mut others, 1);
+    poll_all_until(&mut endpoints, &mut seen, "a quorum", |s| s[0].quorums.last() == Some(&1));
     assert_eq!(endpoints[0].stats().unwrap().carriers_lost, 0);
     // Deleting the qdisc detaches both of the leader's programs.
     command(fabric.host(0).netns(), "tc qdisc del dev eth0 clsact");
@@ -86,40 +67,23 @@ fn lost_templates_are_detected() {
     }
     // From here on, the leader falls back to unicast.
     endpoints[0].elec_broadcast(&round(3, 5, 0, 2), b"5").unwrap();
-    step(&mut endpoints, &mut seen, &mut others, 5);
+    poll_all_until(&mut endpoints, &mut seen, "a quorum", |s| s[0].quorums.last() == Some(&5));
     assert_eq!(endpoints[0].stats().unwrap().carriers_lost, 3);
 }
 
-fn wait_until_mut(what: &str, mut is_done: impl FnMut() -> bool) {
-    let started = std::time::Instant::now();
-    while !is_done() {
-        assert!(started.elapsed() < crate::common::hosts::DEADLINE, "{what}");
-    }
-}
-
 #[test]
-fn every_subset_of_targets_over_ipv4() {
-    if privileged("every_subset_of_targets_over_ipv4") {
-        every_subset(Family::V4);
-    }
-}
-
-#[test]
-fn every_subset_of_targets_over_ipv6() {
-    if privileged("every_subset_of_targets_over_ipv6") {
-        every_subset(Family::V6);
-    }
+fn every_subset_of_targets_over_ipv4_and_ipv6() {
+    require!(root);
+    every_subset(Family::V4);
+    every_subset(Family::V6);
 }
 
 /// Checks that a dropped copy is counted and reported by `take_missed`.
 fn failed_clone(block: impl Fn(&Fabric, SocketAddr) -> Option<Foreign>, unblock: impl Fn(&Fabric)) {
     const N: usize = 5;
     let fabric = fabric(N, Family::V4);
-    let mut leader = leader(&fabric, N);
-    let receivers = receivers(&fabric, N);
+    let (mut leader, receivers) = resolved_leader(&fabric, N);
     let peers = followers_of(N);
-    resolve(&mut leader, peers);
-    skip_greeting(&receivers);
 
     let victim = SocketAddr::new(fabric.host(2).addr(), PORT);
     let blocker = block(&fabric, victim);
@@ -143,11 +107,7 @@ fn failed_clone(block: impl Fn(&Fabric, SocketAddr) -> Option<Foreign>, unblock:
 
 #[test]
 fn copy_dropped_by_foreign_tcx_program_is_reported() {
-    if !privileged("copy_dropped_by_foreign_tcx_program_is_reported")
-        || !has_tcx("copy_dropped_by_foreign_tcx_program_is_reported")
-    {
-        return;
-    }
+    require!(root, tcx);
     let block =
         |f: &Fabric, victim| Some(Foreign::dropping(f.host(0).netns(), ForeignHook::TcxEgress, victim));
     failed_clone(block, |_| ());
@@ -155,11 +115,7 @@ fn copy_dropped_by_foreign_tcx_program_is_reported() {
 
 #[test]
 fn copy_dropped_by_foreign_clsact_filter_is_reported() {
-    if !privileged("copy_dropped_by_foreign_clsact_filter_is_reported")
-        || !has_tcx("copy_dropped_by_foreign_clsact_filter_is_reported")
-    {
-        return;
-    }
+    require!(root, tcx);
     // Without tcx, this filter would share a chain with ours, which might accept the copy first.
     let block = |f: &Fabric, victim| {
         command(f.host(0).netns(), "tc qdisc add dev eth0 clsact");
@@ -171,9 +127,7 @@ fn copy_dropped_by_foreign_clsact_filter_is_reported() {
 
 #[test]
 fn thirty_two_members() {
-    if !privileged("thirty_two_members") {
-        return;
-    }
+    require!(root);
     const N: usize = 32;
     let fabric = fabric(N, Family::V6);
     let mut endpoints = group(&fabric, N, |c| {
@@ -182,11 +136,11 @@ fn thirty_two_members() {
     });
     let peers = followers_of(N);
     resolve(&mut endpoints[0], peers);
-    let mut seen: Vec<_> = (0..N).map(|_| Recorder::default()).collect();
-    poll_all_until(&mut endpoints, &mut seen, "leases", |_| true);
+    let mut seen = vec![Recorder::default(); N];
+    poll_all(&mut endpoints, &mut seen);
     for op in 1..=3 {
         endpoints[0].elec_broadcast(&round(N, op, 0, N as u32 - 1), &op.to_le_bytes()).unwrap();
-        poll_all_until(&mut endpoints, &mut seen, "a quorum of all 31", |s| s.quorums.last() == Some(&op));
+        poll_all_until(&mut endpoints, &mut seen, "a quorum of all 31", |s| s[0].quorums.last() == Some(&op));
     }
     // Every half second, one broadcast is sent by unicast to detect send errors.
     let clones = count(&endpoints[0], Verdict::CloneSent);
@@ -202,9 +156,7 @@ fn thirty_two_members() {
 
 #[test]
 fn members_with_different_ports() {
-    if !privileged("members_with_different_ports") {
-        return;
-    }
+    require!(root);
     const N: usize = 5;
     for family in [Family::V4, Family::V6] {
         let fabric = fabric(N, family);
@@ -214,10 +166,7 @@ fn members_with_different_ports() {
             members(&fabric, N).iter().zip(ports).map(|(m, port)| SocketAddr::new(m.ip(), port)).collect();
         // Without offload, checksums are complete and the receiver drops a wrong one.
         (0..N).for_each(|i| fabric.set_tx_checksum_offload(i, false).unwrap());
-        let mut endpoints = group(&fabric, N, |c| {
-            c.backend = Backend::Ebpf;
-            c.members = list.clone();
-        });
+        let mut endpoints = group(&fabric, N, |c| (c.backend, c.members) = (Backend::Ebpf, list.clone()));
         resolve(&mut endpoints[0], followers_of(N));
         let mut seen = Recorder::default();
         for op in 1..=3 {

@@ -4,17 +4,14 @@ use std::time::{Duration, Instant};
 
 use crate::common::capture::inject;
 use crate::common::foreign::{Foreign, command};
-use crate::common::group::{Recorder, open};
+use crate::common::group::{Recorder, open_follower};
 use crate::common::hosts::{DEADLINE, fabric};
 use crate::common::mock_peer::{MockPeer, Prepare};
 use crate::common::raw::set_option;
-use crate::common::{has_tcx, privileged};
 use electrode::Endpoint;
 use electrode::abi::Verdict;
-use electrode::config::Backend;
 use electrode::fabric::{Fabric, Family, NetNs};
 use electrode::model::frame::{self, Checksum};
-use electrode::types::{OpNumber, ReplicaId, View};
 
 /// A mock leader on host 0 and a follower on host 1.
 struct Pair<'a> {
@@ -27,8 +24,7 @@ struct Pair<'a> {
 
 impl<'a> Pair<'a> {
     fn new(fabric: &'a Fabric) -> Self {
-        let mut follower = open(fabric, 2, 1, &|c| c.backend = Backend::Ebpf);
-        follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
+        let follower = open_follower(fabric, 2, &|_| {});
         let (leader, netns) = (MockPeer::new(fabric, 0), fabric.host(1).netns());
         Self { leader, follower, netns, seen: Recorder::default(), op: 0 }
     }
@@ -59,10 +55,7 @@ impl<'a> Pair<'a> {
 
 #[test]
 fn earlier_program_ends_tc_chain() {
-    const NAME: &str = "earlier_program_ends_tc_chain";
-    if !privileged(NAME) || !has_tcx(NAME) {
-        return;
-    }
+    require!(root, tcx);
     let fabric = fabric(2, Family::V4);
     let earlier = Foreign::ending_the_chain(fabric.host(1).netns());
     Pair::new(&fabric).assert_reported("an earlier program ends the TC chain", || drop(earlier));
@@ -97,9 +90,7 @@ fn mac_of(fabric: &Fabric, device: &str) -> String {
 /// The parent can answer ARP requests for a macvlan's address, and then receives its packets.
 #[test]
 fn packets_arrive_on_macvlan_parent() {
-    if !privileged("packets_arrive_on_macvlan_parent") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     if !address_to_macvlan(&fabric) {
         return;
@@ -112,9 +103,7 @@ fn packets_arrive_on_macvlan_parent() {
 /// This happens with some bonds and bridges. The stack accepts such frames, so the program passes them on.
 #[test]
 fn frames_for_another_mac_address() {
-    if !privileged("frames_for_another_mac_address") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     set_neighbour(&fabric, "ff:ff:ff:ff:ff:ff");
     let fix = || set_neighbour(&fabric, &mac_of(&fabric, "eth0"));
@@ -123,10 +112,7 @@ fn frames_for_another_mac_address() {
 
 #[test]
 fn programs_follow_address_to_another_interface() {
-    const NAME: &str = "programs_follow_address_to_another_interface";
-    if !privileged(NAME) || !has_tcx(NAME) {
-        return;
-    }
+    require!(root, tcx);
     let fabric = fabric(2, Family::V4);
     let mut pair = Pair::new(&fabric);
     let logged = |follower: &Endpoint| follower.stats().unwrap().logged_by_kernel;
@@ -147,9 +133,7 @@ fn programs_follow_address_to_another_interface() {
 /// Valid packets keep arriving between the corrupt ones, as retransmissions do.
 #[test]
 fn steady_checksum_drops_are_reported_until_they_stop() {
-    if !privileged("steady_checksum_drops_are_reported_until_they_stop") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     let mut pair = Pair::new(&fabric);
     let macs = [0, 1].map(|host| fabric.host(host).mac());
@@ -166,9 +150,7 @@ fn steady_checksum_drops_are_reported_until_they_stop() {
 /// An idle leader receives nothing but such batches of messages.
 #[test]
 fn only_coalesced_prepares_are_reported() {
-    if !privileged("only_coalesced_prepares_are_reported") {
-        return;
-    }
+    require!(root);
     const THREE_CHECKS: Duration = Duration::from_millis(1600);
     let fabric = fabric(2, Family::V4);
     let Pair { leader, mut follower, netns, mut seen, .. } = Pair::new(&fabric);

@@ -7,25 +7,15 @@ use std::time::Instant;
 use crate::common::capture::{Capture, Frame, Tap, inject};
 use crate::common::foreign::{Foreign, ForeignHook, clsact_drop, command, detach_tcx, tcx_programs};
 use crate::common::foreign_frames::{ForeignFrame, VLAN_TAGGED, foreign_frames};
-use crate::common::group::{PORT, Recorder, members, open, round};
+use crate::common::group::{PORT, Recorder, group, members, open_follower, poll_all, poll_all_until, round};
 use crate::common::hosts::{DEADLINE, fabric, pass_stubs};
+use crate::common::mechanisms;
 use crate::common::mock_peer::{MockPeer, Prepare, receive, receive_all, socket};
-use crate::common::{has_tcx, mechanisms, privileged};
 use electrode::abi::Verdict;
 use electrode::config::{Backend, EndpointConfig, Hook, TcMechanism};
 use electrode::fabric::{Fabric, Family, NetNs};
 use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::{Endpoint, Error};
-
-/// An open follower, member 1 of 2, with everything attached.
-fn follower(fabric: &Fabric, adjust: &dyn Fn(&mut EndpointConfig)) -> Endpoint {
-    let mut follower = open(fabric, 2, 1, &|c: &mut EndpointConfig| {
-        c.backend = Backend::Ebpf;
-        adjust(c);
-    });
-    follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
-    follower
-}
 
 /// The ways in which ingress can be attached.
 fn hooks() -> Vec<(Hook, TcMechanism)> {
@@ -39,7 +29,7 @@ fn foreign_frames_pass(family: Family) {
         let fabric = fabric(3, family);
         let _stubs = (hook == Hook::Xdp).then(|| pass_stubs(&fabric));
         let leader = MockPeer::new(&fabric, 0);
-        let mut follower = follower(&fabric, &|c| (c.hook, c.tc) = (hook, tc));
+        let mut follower = open_follower(&fabric, 2, &|c| (c.hook, c.tc) = (hook, tc));
         let to = follower.local_addr();
         let macs = [fabric.host(2).mac(), fabric.host(1).mac()];
         let mut cases = foreign_frames(&leader, macs, leader_addr(&fabric), to);
@@ -93,31 +83,22 @@ fn frames(cases: &[ForeignFrame]) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn foreign_frames_pass_over_ipv4() {
-    if privileged("foreign_frames_pass_over_ipv4") {
-        foreign_frames_pass(Family::V4);
-    }
-}
-
-#[test]
-fn foreign_frames_pass_over_ipv6() {
-    if privileged("foreign_frames_pass_over_ipv6") {
-        foreign_frames_pass(Family::V6);
-    }
+fn foreign_frames_pass_over_ipv4_and_ipv6() {
+    require!(root);
+    foreign_frames_pass(Family::V4);
+    foreign_frames_pass(Family::V6);
 }
 
 /// Covers UDP of many sizes, including IP fragments, and TCP.
 #[test]
 fn other_sockets_are_unaffected() {
-    if !privileged("other_sockets_are_unaffected") {
-        return;
-    }
+    require!(root);
     for (family, (hook, tc)) in
         [Family::V4, Family::V6].into_iter().flat_map(|f| hooks().into_iter().map(move |h| (f, h)))
     {
         let fabric = fabric(3, family);
         let _stubs = (hook == Hook::Xdp).then(|| pass_stubs(&fabric));
-        let _follower = follower(&fabric, &|c| (c.hook, c.tc) = (hook, tc));
+        let _follower = open_follower(&fabric, 2, &|c| (c.hook, c.tc) = (hook, tc));
         let [echo, sender] = [1, 2].map(|i| socket(fabric.host(i), 9));
         for size in (0..64).chain([1451, 1452, 1453, 1471, 1472, 1473, 2999, 9001, 60000]) {
             let sent: Vec<u8> = (0..size).map(|i| (i * 7 + size) as u8).collect();
@@ -156,66 +137,34 @@ fn receive_large(socket: &std::net::UdpSocket) -> (Vec<u8>, SocketAddr) {
 /// Two groups run on the same three hosts with different leaders, so each interface has two endpoints.
 #[test]
 fn two_groups_share_interfaces() {
-    if !privileged("two_groups_share_interfaces") {
-        return;
-    }
+    require!(root);
     const N: usize = 3;
     for tc in mechanisms() {
         let fabric = fabric(N, Family::V4);
-        let mut groups: Vec<Vec<Endpoint>> = [0usize, 1]
-            .iter()
-            .map(|&number| {
-                // Member 0 of the second group is at host 1, and so on.
-                let host_of = |i: usize| (i + number) % N;
-                let mut list = members(&fabric, N);
-                list.rotate_left(number);
-                list.iter_mut().for_each(|m| m.set_port(PORT + number as u16));
-                (0..N)
-                    .map(|i| {
-                        let mut endpoint = open_at(&fabric, host_of(i), i, |c| {
-                            (c.backend, c.tc) = (Backend::Ebpf, tc);
-                            c.group = 1 + number as u32;
-                            c.members = list.clone();
-                        });
-                        match i {
-                            0 => endpoint.gate().lead(View(0), OpNumber(0)).unwrap(),
-                            _ => endpoint.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap(),
-                        };
-                        endpoint
-                    })
-                    .collect()
+        let open_group = |number: usize| {
+            group(&fabric, N, |c| {
+                (c.backend, c.tc, c.group) = (Backend::Ebpf, tc, 1 + number as u32);
+                // Member 0 of the second group is on host 1, and so on.
+                c.members.rotate_left(number);
+                c.members.iter_mut().for_each(|m| m.set_port(PORT + number as u16));
             })
-            .collect();
-        let mut seen = [Recorder::default(), Recorder::default()];
-        let mut logged: Vec<Vec<Recorder>> =
-            groups.iter().map(|group| group[1..].iter().map(|_| Recorder::default()).collect()).collect();
-        // With clsact, a follower's gate lease expires after half a second without a poll (F2).
-        let poll_followers = |groups: &mut [Vec<Endpoint>], logged: &mut [Vec<Recorder>]| {
-            for (group, logged) in groups.iter_mut().zip(logged) {
-                for (follower, seen) in group[1..].iter_mut().zip(logged) {
-                    seen.poll(follower);
-                }
-            }
         };
-        poll_followers(&mut groups, &mut logged);
+        let mut endpoints: Vec<_> = (0..2).flat_map(open_group).collect();
+        let mut seen = vec![Recorder::default(); 2 * N];
+        poll_all(&mut endpoints, &mut seen);
         for op in 1..=10u64 {
-            for (number, group) in groups.iter_mut().enumerate() {
+            for (number, group) in endpoints.chunks_mut(N).enumerate() {
                 group[0].elec_broadcast(&round(N, op, 0, 2), &[number as u8; 100]).unwrap();
                 group[0].flush().unwrap();
             }
-            let started = Instant::now();
-            while seen.iter().any(|seen| seen.quorums.last() != Some(&op)) {
-                assert!(started.elapsed() < DEADLINE, "{tc:?}: no quorum for {op}: {seen:?}");
-                for (group, seen) in groups.iter_mut().zip(&mut seen) {
-                    seen.poll(&mut group[0]);
-                }
-                poll_followers(&mut groups, &mut logged);
-            }
+            poll_all_until(&mut endpoints, &mut seen, "both quorums", |s| {
+                s.chunks(N).all(|group| group[0].quorums.last() == Some(&op))
+            });
         }
-        poll_followers(&mut groups, &mut logged);
-        for (number, group) in groups.iter().enumerate() {
-            assert_eq!(seen[number].quorums, (1..=10).collect::<Vec<_>>());
-            for (follower, seen) in group[1..].iter().zip(&logged[number]) {
+        poll_all(&mut endpoints, &mut seen);
+        for (number, (group, seen)) in endpoints.chunks(N).zip(seen.chunks(N)).enumerate() {
+            assert_eq!(seen[0].quorums, (1..=10).collect::<Vec<_>>());
+            for (follower, seen) in group.iter().zip(seen).skip(1) {
                 assert_eq!(seen.log.len(), 10);
                 assert!(seen.log.iter().all(|e| e.payload == [number as u8; 100]));
                 assert_eq!(seen.misconfigured, 0);
@@ -228,15 +177,6 @@ fn two_groups_share_interfaces() {
             }
         }
     }
-}
-
-/// Opens member `i` at a host that is not number `i`.
-fn open_at(fabric: &Fabric, host: usize, i: usize, adjust: impl Fn(&mut EndpointConfig)) -> Endpoint {
-    let mut config = EndpointConfig::new(members(fabric, 3), ReplicaId(i as u8));
-    (config.log_slots, config.quorum_window) = (64, 64);
-    adjust(&mut config);
-    let netns = fabric.host(host).netns();
-    netns.run(|| Endpoint::open(config)).unwrap().unwrap_or_else(|e| panic!("member {i}: {e}"))
 }
 
 /// Whether a datagram from `from` arrives at a port of `to`.
@@ -253,9 +193,7 @@ fn arrives(fabric: &Fabric, from: usize, to: usize, port: u16) -> bool {
 /// Third-party programs and filters keep running while ours are attached, and are unchanged afterwards.
 #[test]
 fn foreign_programs_keep_running() {
-    if !privileged("foreign_programs_keep_running") || !has_tcx("foreign_programs_keep_running") {
-        return;
-    }
+    require!(root, tcx);
     for tc in mechanisms() {
         let fabric = fabric(3, Family::V4);
         let netns = fabric.host(1).netns();
@@ -280,7 +218,7 @@ fn foreign_programs_keep_running() {
         };
         blocked();
         let before = state();
-        let follower = follower(&fabric, &|c| c.tc = tc);
+        let follower = open_follower(&fabric, 2, &|c| c.tc = tc);
         blocked();
         assert_ne!(state(), before, "our programs are not attached");
         // A program that is attached after ours also runs.
@@ -295,14 +233,11 @@ fn foreign_programs_keep_running() {
 
 #[test]
 fn detached_programs_are_reattached() {
-    const NAME: &str = "detached_programs_are_reattached";
-    if !privileged(NAME) || !has_tcx(NAME) {
-        return;
-    }
+    require!(root, tcx);
     let fabric = fabric(2, Family::V4);
     let netns = fabric.host(1).netns();
     let leader = MockPeer::new(&fabric, 0);
-    let mut follower = follower(&fabric, &|_| {});
+    let mut follower = open_follower(&fabric, 2, &|_| {});
     let to = follower.local_addr();
     let logged = |endpoint: &Endpoint| endpoint.stats().unwrap().logged_by_kernel;
     let points = [ForeignHook::TcxIngress, ForeignHook::TcxEgress];
@@ -328,9 +263,7 @@ fn open_with_hook(fabric: &Fabric, hook: Hook) -> Result<Endpoint, Error> {
 
 #[test]
 fn foreign_xdp_program_is_not_replaced() {
-    if !privileged("foreign_xdp_program_is_not_replaced") {
-        return;
-    }
+    require!(root);
     for point in [ForeignHook::Xdp, ForeignHook::XdpGeneric] {
         let fabric = fabric(2, Family::V4);
         let netns: &NetNs = fabric.host(1).netns();

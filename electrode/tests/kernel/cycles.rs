@@ -14,13 +14,9 @@ use crate::common::group::members;
 use crate::common::hosts::{DEADLINE, fabric, pass_stubs, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare, receive, socket};
 use crate::common::victim::{Attachment, Victim, attachments};
-use crate::common::{StopOnDrop, privileged, tcx};
+use crate::common::{StopOnDrop, tcx};
 use electrode::fabric::{Fabric, Family};
 use electrode_testkit::by_tier;
-
-fn default_cycles() -> usize {
-    by_tier(16, 100)
-}
 
 /// Overrides the number of cycles, for slow emulated machines.
 const CYCLES_VARIABLE: &str = "ELECTRODE_CYCLES";
@@ -160,15 +156,13 @@ fn pins(dir: &Path) -> Vec<String> {
 
 #[test]
 fn repeated_crashes_leave_nothing() {
-    if !privileged("repeated_crashes_leave_nothing") {
-        return;
-    }
+    require!(root);
     mount_bpffs();
     let pinned = pins(BPFFS.as_ref());
     let testbed = Testbed::new();
     let _stubs = pass_stubs(&testbed.fabric);
     let started = Instant::now();
-    let cycles = std::env::var(CYCLES_VARIABLE).map_or(default_cycles(), |value| value.parse().unwrap());
+    let cycles = std::env::var(CYCLES_VARIABLE).map_or(by_tier(16, 100), |value| value.parse().unwrap());
     let attachments = attachments();
     for number in 0..cycles {
         let attachment = attachments[number % attachments.len()];

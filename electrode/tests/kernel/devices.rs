@@ -3,12 +3,11 @@
 
 use std::net::SocketAddr;
 
-use crate::common::broadcaster::{count, followers_of, resolve};
+use crate::common::broadcaster::{followers_of, resolve};
 use crate::common::capture::{Capture, Tap};
 use crate::common::foreign::command;
-use crate::common::group::{PORT, commit, group, open};
+use crate::common::group::{PORT, commit, count, group, open};
 use crate::common::hosts::{fabric, pass_stubs, wait_until};
-use crate::common::privileged;
 use electrode::Endpoint;
 use electrode::abi::Verdict;
 use electrode::config::{Backend, EndpointConfig, Hook};
@@ -40,10 +39,8 @@ fn assert_fast_path(fabric: &Fabric, members: &[SocketAddr]) {
 }
 
 /// Moves each host's address to a device of this kind on top of `eth0`.
-fn check_upper_device(test: &str, kind: &str) {
-    if !privileged(test) {
-        return;
-    }
+fn check_upper_device(kind: &str) {
+    require!(root);
     let fabric = fabric(N, Family::V4);
     for host in fabric.hosts() {
         let (netns, addr) = (host.netns(), host.addr());
@@ -62,25 +59,23 @@ fn check_upper_device(test: &str, kind: &str) {
 
 #[test]
 fn macvlan() {
-    check_upper_device("macvlan", "macvlan mode bridge");
+    check_upper_device("macvlan mode bridge");
 }
 
 #[test]
 fn ipvlan() {
-    check_upper_device("ipvlan", "ipvlan mode l2");
+    check_upper_device("ipvlan mode l2");
 }
 
 #[test]
 fn vlan() {
-    check_upper_device("vlan", "vlan id 7");
+    check_upper_device("vlan id 7");
 }
 
 /// NICs strip VLAN tags before XDP runs, so an endpoint at XDP reports VLANs on its interface.
 #[test]
 fn vlan_added_later_is_detected() {
-    if !privileged("vlan_added_later_is_detected") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     let _stubs = pass_stubs(&fabric);
     let endpoint = open(&fabric, 2, 1, &|c| (c.backend, c.hook) = (Backend::Ebpf, Hook::Xdp));
@@ -95,9 +90,7 @@ fn vlan_added_later_is_detected() {
 
 #[test]
 fn bond() {
-    if !privileged("bond") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(N, Family::V4);
     for host in fabric.hosts() {
         let (netns, addr) = (host.netns(), host.addr());
@@ -131,28 +124,23 @@ fn check_routed_address(fabric: &Fabric, device: &str) {
 
 #[test]
 fn address_on_lo() {
-    if privileged("an_address_on_lo") {
-        check_routed_address(&fabric(N, Family::V4), "lo");
-    }
+    require!(root);
+    check_routed_address(&fabric(N, Family::V4), "lo");
 }
 
 #[test]
 fn address_on_dummy() {
-    if !privileged("address_on_dummy") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(N, Family::V4);
-    if fabric.hosts().iter().all(|host| try_add_link(host.netns(), "spare type dummy")) {
-        check_routed_address(&fabric, "spare");
+    if fabric.hosts().iter().all(|host| try_add_link(host.netns(), "dummy1 type dummy")) {
+        check_routed_address(&fabric, "dummy1");
     }
 }
 
 /// After a boot, an IPv6 address is unusable during a second of duplicate address detection.
 #[test]
 fn open_waits_for_tentative_address() {
-    if !privileged("open_waits_for_tentative_address") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V6);
     let netns = fabric.host(0).netns();
     netns.run(|| std::fs::write("/proc/sys/net/ipv6/conf/eth0/accept_dad", "1")).unwrap().unwrap();
@@ -172,9 +160,7 @@ fn open_waits_for_tentative_address() {
 /// An IPsec policy covers hosts 0 and 1, so the program may copy only to host 2.
 #[test]
 fn ipsec() {
-    if !privileged("ipsec") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(N, Family::V4);
     let addrs = [0, 1].map(|host| fabric.host(host).addr());
     for (host, [own, peer]) in [addrs, [addrs[1], addrs[0]]].into_iter().enumerate() {

@@ -4,13 +4,12 @@
 use std::time::{Duration, Instant};
 
 use crate::common::attacker::keys;
-use crate::common::group::{Recorder, group, open, round};
+use crate::common::group::{Recorder, group, pair, round};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare, payload_of};
-use crate::common::privileged;
 use electrode::abi::Verdict;
 use electrode::auth::Keys;
-use electrode::config::{Acks, Backend, EndpointConfig, UdpSend};
+use electrode::config::{Acks, Backend, UdpSend};
 use electrode::endpoint::WakePolicy;
 use electrode::fabric::{Fabric, Family};
 use electrode::types::{OpNumber, ReplicaId, View};
@@ -18,18 +17,10 @@ use electrode::{Endpoint, Error};
 
 const BACKENDS: [Backend; 2] = [Backend::Ebpf, Backend::Udp(UdpSend::Mmsg)];
 
-fn pair(backend: Backend) -> (Fabric, MockPeer, Endpoint) {
-    pair_with(backend, None)
-}
-
 fn pair_with(backend: Backend, keys: Option<&Keys>) -> (Fabric, MockPeer, Endpoint) {
-    let fabric = fabric(2, Family::V4);
-    let leader = MockPeer::new(&fabric, 0);
+    let (fabric, leader, follower) =
+        pair(&|c| (c.backend, c.acks, c.keys) = (backend, Acks::ByCaller, keys.cloned()));
     let leader = if let Some(keys) = keys { leader.with_keys(keys) } else { leader };
-    let mut follower = open(&fabric, 2, 1, &|c: &mut EndpointConfig| {
-        (c.backend, c.acks, c.keys) = (backend, Acks::ByCaller, keys.cloned());
-    });
-    follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
     (fabric, leader, follower)
 }
 
@@ -40,7 +31,7 @@ fn acknowledge(follower: &mut Endpoint, op: u64) {
 
 /// Returns a pair whose follower has logged and acknowledged three ops.
 fn pair_with_three_durable(backend: Backend) -> (Fabric, MockPeer, Endpoint, Recorder) {
-    let (fabric, leader, mut follower) = pair(backend);
+    let (fabric, leader, mut follower) = pair_with(backend, None);
     let mut seen = Recorder::default();
     leader.prepare_ops(follower.local_addr(), 1..=3);
     seen.until(&mut follower, "the log", |s| s.log.len() == 3);
@@ -59,9 +50,7 @@ fn acks_of(leader: &MockPeer, follower: &mut Endpoint, seen: &mut Recorder) -> V
 
 #[test]
 fn acks_come_from_the_caller_alone() {
-    if !privileged("acks_come_from_the_caller_alone") {
-        return;
-    }
+    require!(root);
     for (backend, keys) in
         BACKENDS.into_iter().flat_map(|backend| [(backend, None), (backend, Some(keys(2)))])
     {
@@ -102,9 +91,7 @@ fn acks_come_from_the_caller_alone() {
 /// To close a gap, user space appends to the log and reopens the gate.
 #[test]
 fn durable_op_survives_slow_path_append() {
-    if !privileged("durable_op_survives_slow_path_append") {
-        return;
-    }
+    require!(root);
     for backend in BACKENDS {
         let (_fabric, leader, mut follower, mut seen) = pair_with_three_durable(backend);
         let to = follower.local_addr();
@@ -128,9 +115,7 @@ fn durable_op_survives_slow_path_append() {
 
 #[test]
 fn reopening_resets_durable_op() {
-    if !privileged("reopening_resets_durable_op") {
-        return;
-    }
+    require!(root);
     for backend in BACKENDS {
         let (_fabric, leader, mut follower, mut seen) = pair_with_three_durable(backend);
         let to = follower.local_addr();
@@ -145,10 +130,8 @@ fn reopening_resets_durable_op() {
 /// The leader retransmits because it is waiting for an ack from user space (F8).
 #[test]
 fn duplicate_above_durable_op_wakes_follower() {
-    if !privileged("duplicate_above_durable_op_wakes_follower") {
-        return;
-    }
-    let (_fabric, leader, mut follower) = pair(Backend::Ebpf);
+    require!(root);
+    let (_fabric, leader, mut follower) = pair_with(Backend::Ebpf, None);
     let (to, mut seen) = (follower.local_addr(), Recorder::default());
     leader.prepare_ops(to, 1..=2);
     seen.until(&mut follower, "the log", |s| s.log.len() == 2);
@@ -167,9 +150,7 @@ fn duplicate_above_durable_op_wakes_follower() {
 /// The broadcast and quorum offloads still apply.
 #[test]
 fn rounds_complete_with_caller_acks() {
-    if !privileged("rounds_complete_with_caller_acks") {
-        return;
-    }
+    require!(root);
     const N: usize = 3;
     let fabric = fabric(N, Family::V6);
     fabric.pin_neighbours(0).unwrap();

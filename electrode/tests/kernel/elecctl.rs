@@ -6,15 +6,11 @@ use std::process::{Command, Output, Stdio};
 use crate::common::foreign::command;
 use crate::common::group::{Recorder, group, members, open, round};
 use crate::common::hosts::{fabric, wait_until};
-use crate::common::privileged;
-use crate::common::victim::guards_of;
+use crate::common::victim::{Attachment, Victim};
 use electrode::config::{Backend, Hook, TcMechanism};
 use electrode::fabric::{Fabric, Family};
-use electrode::types::{OpNumber, ReplicaId, View};
 
 const ELECCTL: &str = env!("CARGO_BIN_EXE_elecctl");
-/// Passes the member addresses to the child process.
-const VICTIM: &str = "ELECTRODE_TEST_VICTIM";
 
 fn text(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
@@ -58,9 +54,7 @@ fn errors_have_exit_codes_and_messages() {
 
 #[test]
 fn status_lists_endpoints() {
-    if !privileged("status_lists_endpoints") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     let output = elecctl_on(&fabric, 0, &["status"]);
     assert!(text(&output).contains("no Electrode programs"), "{}", text(&output));
@@ -96,9 +90,7 @@ fn status_lists_endpoints() {
 
 #[test]
 fn doctor_advises_route_until_one_is_cacheable() {
-    if !privileged("doctor_advises_route_until_one_is_cacheable") {
-        return;
-    }
+    require!(root);
     const ADVICE: &str = "ip route append 239.192.69.67 dev eth0";
     let fabric = fabric(2, Family::V4);
     let advises = |fabric: &Fabric, host| text(&elecctl_on(fabric, host, &["doctor"])).contains(ADVICE);
@@ -112,24 +104,22 @@ fn doctor_advises_route_until_one_is_cacheable() {
 
 #[test]
 fn every_mechanism_is_listed_by_its_name() {
-    if !privileged("every_mechanism_is_listed_by_its_name") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V6);
     for (hook, mechanism, expected) in [
         (Hook::XdpGeneric, TcMechanism::Auto, "xdp-generic ingress"),
         (Hook::Xdp, TcMechanism::Auto, "xdp ingress"),
         (Hook::Tc, TcMechanism::Clsact, "clsact ingress"),
     ] {
-        let endpoint = open(&fabric, 2, 0, &|c| (c.backend, c.hook, c.tc) = (Backend::Ebpf, hook, mechanism));
+        let endpoint = open(&fabric, 2, 1, &|c| (c.backend, c.hook, c.tc) = (Backend::Ebpf, hook, mechanism));
         for command in ["status", "doctor"] {
-            let output = text(&elecctl_on(&fabric, 0, &[command]));
+            let output = text(&elecctl_on(&fabric, 1, &[command]));
             assert!(output.contains(expected), "{command}: no {expected} in\n{output}");
         }
         drop(endpoint);
         // Another test that starts a process holds all descriptors for a moment, between fork and exec.
         wait_until(&format!("nothing is left after {expected}"), || {
-            text(&elecctl_on(&fabric, 0, &["status"])).contains("no Electrode programs")
+            text(&elecctl_on(&fabric, 1, &["status"])).contains("no Electrode programs")
         });
         assert!(!tc_shows_clsact(&fabric), "after {expected}");
     }
@@ -138,9 +128,7 @@ fn every_mechanism_is_listed_by_its_name() {
 /// Uses a private BPF file system.
 #[test]
 fn pinned_logs_are_removed_only_on_request() {
-    if !privileged("pinned_logs_are_removed_only_on_request") {
-        return;
-    }
+    require!(root);
     let script = r#"
         set -e
         mount -t bpf bpf /sys/fs/bpf
@@ -170,9 +158,7 @@ fn pinned_logs_are_removed_only_on_request() {
 
 #[test]
 fn watch_ends_with_ctrl_c() {
-    if !privileged("watch_ends_with_ctrl_c") {
-        return;
-    }
+    require!(root);
     let child = Command::new(ELECCTL).arg("watch").stdout(Stdio::piped()).spawn().unwrap();
     let pid = child.id() as i32;
     // An earlier signal would kill the process.
@@ -189,9 +175,7 @@ fn watch_ends_with_ctrl_c() {
 
 #[test]
 fn watch_follows_the_counters() {
-    if !privileged("watch_follows_the_counters") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     let mut endpoints = group(&fabric, 2, |c| c.backend = Backend::Ebpf);
     let netns = fabric.host(1).netns();
@@ -255,53 +239,20 @@ fn watch_follows_the_counters() {
     child.wait().unwrap();
 }
 
-/// The process that is killed.
-#[test]
-#[ignore = "started by crash"]
-fn child_that_is_killed() {
-    let Some(addresses) = std::env::var_os(VICTIM) else { return };
-    let members: Vec<std::net::SocketAddr> =
-        addresses.to_str().unwrap().split(',').map(|a| a.parse().unwrap()).collect();
-    let mut config = electrode::config::EndpointConfig::new(members, ReplicaId(0));
-    (config.backend, config.tc) = (Backend::Ebpf, TcMechanism::Clsact);
-    (config.log_slots, config.quorum_window) = (256, 256);
-    let mut endpoint = electrode::Endpoint::open(config).unwrap();
-    endpoint.gate().lead(View(0), OpNumber(0)).unwrap();
-    loop {
-        endpoint.wait(std::time::Duration::from_millis(50), electrode::endpoint::WakePolicy::Eager).unwrap();
-        endpoint.elec_poll_message(16, &mut |_| {}).unwrap();
-    }
-}
-
-/// Starts a leader with clsact filters on host 0, runs the callback, and then kills the leader and its guard.
+/// Starts a follower with clsact filters on host 1, runs the callback, and then kills it and its guard.
 fn crash(fabric: &Fabric, while_alive: impl FnOnce(u32)) {
-    let addresses: Vec<_> = members(fabric, 2).iter().map(ToString::to_string).collect();
-    let mut victim = fabric
-        .host(0)
-        .netns()
-        .command(std::env::current_exe().unwrap())
-        .args(electrode_testkit::only("elecctl::child_that_is_killed"))
-        .env(VICTIM, addresses.join(","))
-        .stdout(Stdio::null())
-        .spawn()
-        .unwrap();
-    wait_until("the victim leads", || status(fabric).contains("lead, epoch 1"));
-    while_alive(victim.id());
-    for guard in guards_of(victim.id()) {
-        // SAFETY: the call takes no pointers.
-        assert_eq!(unsafe { libc::kill(guard as i32, libc::SIGKILL) }, 0);
-    }
-    wait_until("the guard's end", || guards_of(victim.id()).is_empty());
-    victim.kill().unwrap();
-    victim.wait().unwrap();
+    let victim = Victim::start(fabric, 2, 1, Attachment::Clsact);
+    while_alive(victim.pid());
+    victim.kill_guards();
+    victim.kill();
 }
 
 fn status(fabric: &Fabric) -> String {
-    text(&elecctl_on(fabric, 0, &["status"]))
+    text(&elecctl_on(fabric, 1, &["status"]))
 }
 
 fn tc(fabric: &Fabric, args: &str) -> String {
-    let output = fabric.host(0).netns().command("tc").args(args.split(' ')).output().unwrap();
+    let output = fabric.host(1).netns().command("tc").args(args.split(' ')).output().unwrap();
     assert!(output.status.success(), "tc {args}: {}", text(&output));
     text(&output)
 }
@@ -312,13 +263,11 @@ fn tc_shows_clsact(fabric: &Fabric) -> bool {
 
 #[test]
 fn detach_removes_orphaned_filters() {
-    if !privileged("detach_removes_orphaned_filters") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     crash(&fabric, |pid| {
         // A living owner's filters stay.
-        let output = elecctl_on(&fabric, 0, &["detach"]);
+        let output = elecctl_on(&fabric, 1, &["detach"]);
         assert!(output.status.success());
         assert!(text(&output).contains("nothing to remove"), "{}", text(&output));
         assert!(text(&output).contains(&format!("process {pid}")), "{}", text(&output));
@@ -326,21 +275,19 @@ fn detach_removes_orphaned_filters() {
     });
     assert!(status(&fabric).contains("none: the process has exited"), "{}", status(&fabric));
     // `detach` waits for the gate lease, because the owner might be in another PID namespace.
-    wait_until("detach", || text(&elecctl_on(&fabric, 0, &["detach"])).contains("removed  "));
+    wait_until("detach", || text(&elecctl_on(&fabric, 1, &["detach"])).contains("removed  "));
     assert!(status(&fabric).contains("no Electrode programs"), "{}", status(&fabric));
     assert!(!tc_shows_clsact(&fabric));
     // And an endpoint can be opened in its place.
-    drop(open(&fabric, 2, 0, &|c| (c.backend, c.tc) = (Backend::Ebpf, TcMechanism::Clsact)));
+    drop(open(&fabric, 2, 1, &|c| (c.backend, c.tc) = (Backend::Ebpf, TcMechanism::Clsact)));
 }
 
 #[test]
 fn detach_keeps_foreign_filters() {
-    if !privileged("other_peoples_filters_stay") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     tc(&fabric, "qdisc add dev eth0 clsact");
-    assert!(text(&elecctl_on(&fabric, 0, &["detach"])).contains("nothing to remove"));
+    assert!(text(&elecctl_on(&fabric, 1, &["detach"])).contains("nothing to remove"));
     assert!(
         tc(&fabric, "qdisc show dev eth0").contains("clsact"),
         "a foreign qdisc stays even if it is empty"
@@ -350,7 +297,7 @@ fn detach_keeps_foreign_filters() {
     tc(&fabric, "filter add dev eth0 ingress pref 7 bpf bytecode 1,6\t0\t0\t4294967295");
     let before = tc(&fabric, "filter show dev eth0 ingress");
     crash(&fabric, |_| ());
-    wait_until("detach", || text(&elecctl_on(&fabric, 0, &["detach"])).contains("removed  "));
+    wait_until("detach", || text(&elecctl_on(&fabric, 1, &["detach"])).contains("removed  "));
     assert_eq!(tc(&fabric, "filter show dev eth0 ingress"), before);
     assert!(tc(&fabric, "qdisc show dev eth0").contains("clsact"), "it has a filter on it");
 }

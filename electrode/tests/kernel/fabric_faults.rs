@@ -3,19 +3,17 @@
 use std::net::UdpSocket;
 use std::time::Duration;
 
+use crate::common::group::PORT;
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
-use crate::common::privileged;
-use electrode::fabric::{Fabric, FabricError, Family, Faults, LinkFaults};
-
-const PORT: u16 = 7000;
+use crate::common::mock_peer::socket;
+use electrode::fabric::{Fabric, FabricError, Family, LinkFaults};
 
 /// Returns a fabric with static neighbour entries, and a socket on each host.
 fn setup(hosts: usize, family: Family) -> (Fabric, Vec<UdpSocket>) {
     let fabric = fabric(hosts, family);
     let open = |i: usize| {
         fabric.pin_neighbours(i).unwrap();
-        let host = fabric.host(i);
-        let socket = host.netns().run(|| UdpSocket::bind((host.addr(), PORT))).unwrap().unwrap();
+        let socket = socket(fabric.host(i), PORT);
         socket.set_read_timeout(Some(DEADLINE)).unwrap();
         socket
     };
@@ -42,16 +40,9 @@ fn receive_until(socket: &UdpSocket, last: u32) -> Vec<u32> {
     std::iter::from_fn(|| Some(receive(socket)).filter(|number| *number != last)).collect()
 }
 
-fn set_only(faults: &Faults, from: usize, to: usize, link: LinkFaults) {
-    faults.heal().unwrap();
-    faults.set(from, to, &link).unwrap();
-}
-
 #[test]
 fn cut_drops_one_direction() {
-    if !privileged("cut_drops_one_direction") {
-        return;
-    }
+    require!(root);
     let (fabric, sockets) = setup(3, Family::V4);
     let faults = fabric.faults().unwrap();
     faults.cut(0, 1).unwrap();
@@ -71,12 +62,9 @@ fn cut_drops_one_direction() {
 
 #[test]
 fn losses_match_counter() {
-    if !privileged("losses_match_counter") {
-        return;
-    }
+    require!(root);
     let (fabric, sockets) = setup(2, Family::V4);
     let faults = fabric.faults().unwrap();
-    set_only(&faults, 0, 1, LinkFaults { loss: 0.3, ..LinkFaults::default() });
     let mut arrived = 0;
     // Send in bursts that fit in the socket's buffer.
     for burst in 0..40 {
@@ -95,7 +83,7 @@ fn losses_match_counter() {
 fn copies(family: Family) {
     let (fabric, sockets) = setup(2, family);
     let faults = fabric.faults().unwrap();
-    set_only(&faults, 0, 1, LinkFaults { duplication: 1.0, ..LinkFaults::default() });
+    faults.set(0, 1, &LinkFaults { duplication: 1.0, ..LinkFaults::default() }).unwrap();
     for number in 0..20 {
         send(&fabric, &sockets, 0, 1, number);
         assert_eq!([receive(&sockets[1]), receive(&sockets[1])], [number, number]);
@@ -107,17 +95,10 @@ fn copies(family: Family) {
 }
 
 #[test]
-fn duplicates_are_identical_over_ipv4() {
-    if privileged("duplicates_are_identical_over_ipv4") {
-        copies(Family::V4);
-    }
-}
-
-#[test]
-fn duplicates_are_identical_over_ipv6() {
-    if privileged("duplicates_are_identical_over_ipv6") {
-        copies(Family::V6);
-    }
+fn duplicates_are_identical_over_ipv4_and_ipv6() {
+    require!(root);
+    copies(Family::V4);
+    copies(Family::V6);
 }
 
 fn delay_reorders(family: Family) {
@@ -127,7 +108,7 @@ fn delay_reorders(family: Family) {
     for link in
         [LinkFaults { delay: 1.0, ..LinkFaults::default() }, LinkFaults { delay: 0.5, ..Default::default() }]
     {
-        set_only(&faults, 0, 1, link);
+        faults.set(0, 1, &link).unwrap();
         let before = faults.counts().unwrap();
         (0..60).for_each(|number| send(&fabric, &sockets, 0, 1, number));
         let mut arrived: Vec<u32> = (0..60).map(|_| receive(&sockets[1])).collect();
@@ -145,28 +126,19 @@ fn delay_reorders(family: Family) {
 }
 
 #[test]
-fn delay_reorders_over_ipv4() {
-    if privileged("delay_reorders_over_ipv4") {
-        delay_reorders(Family::V4);
-    }
-}
-
-#[test]
-fn delay_reorders_over_ipv6() {
-    if privileged("delay_reorders_over_ipv6") {
-        delay_reorders(Family::V6);
-    }
+fn delay_reorders_over_ipv4_and_ipv6() {
+    require!(root);
+    delay_reorders(Family::V4);
+    delay_reorders(Family::V6);
 }
 
 #[test]
 fn combined_faults_match_counters() {
-    if !privileged("combined_faults_match_counters") {
-        return;
-    }
+    require!(root);
     let (fabric, sockets) = setup(2, Family::V4);
     let faults = fabric.faults().unwrap();
     faults.set_delay(Duration::ZERO..=Duration::from_millis(2));
-    set_only(&faults, 0, 1, LinkFaults { loss: 0.2, duplication: 0.2, delay: 0.3, cut: false });
+    faults.set(0, 1, &LinkFaults { loss: 0.2, duplication: 0.2, delay: 0.3, cut: false }).unwrap();
     // Send in bursts that fit in the socket's buffer.
     for _ in 0..5 {
         let before = faults.counts().unwrap();
@@ -188,9 +160,7 @@ fn combined_faults_match_counters() {
 
 #[test]
 fn faults_end_with_their_handle() {
-    if !privileged("faults_end_with_their_handle") {
-        return;
-    }
+    require!(root);
     let (fabric, sockets) = setup(2, Family::V4);
     let faults = fabric.faults().unwrap();
     faults.cut(0, 1).unwrap();
@@ -201,9 +171,7 @@ fn faults_end_with_their_handle() {
 
 #[test]
 fn invalid_faults_are_rejected() {
-    if !privileged("invalid_faults_are_rejected") {
-        return;
-    }
+    require!(root);
     let (fabric, _sockets) = setup(2, Family::V4);
     let faults = fabric.faults().unwrap();
     for (result, word) in [

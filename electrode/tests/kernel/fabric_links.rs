@@ -6,15 +6,11 @@ use std::time::{Duration, Instant};
 
 use electrode::fabric::{Fabric, FabricConfig, Family, LinkProfile};
 
-use crate::common::privileged;
-
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn tcp_stream_is_delayed_limited_and_counted() {
-    if !privileged("tcp_stream_is_delayed_limited_and_counted") {
-        return;
-    }
+    require!(root);
     // A busy machine only makes the transfer slower, so the lower bounds always hold.
     for (family, rate, at_least_ms) in [(Family::V4, None, 30), (Family::V6, Some(8_000_000), 230)] {
         let fabric = Fabric::new(FabricConfig { family, ..FabricConfig::default() }).unwrap();
@@ -42,9 +38,7 @@ fn tcp_stream_is_delayed_limited_and_counted() {
 
 #[test]
 fn other_hosts_bypass_the_emulation() {
-    if !privileged("other_hosts_bypass_the_emulation") {
-        return;
-    }
+    require!(root);
     let fabric = Fabric::new(FabricConfig::default()).unwrap();
     let mut profile = LinkProfile::default();
     assert!(fabric.emulate_links(4, profile).unwrap_err().to_string().contains("no host 3"));

@@ -1,22 +1,19 @@
 //! Stress tests of the gate: two CPUs append while user space freezes, drains and reopens it (U1, U2, U6, U8).
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use crate::common::group::{PORT, Recorder, open, round};
+use crate::common::StopOnDrop;
+use crate::common::group::{PORT, Recorder, count, open, refused, round};
 use crate::common::hosts::{DEADLINE, fabric, pin_to_cpu};
 use crate::common::mock_peer::{MockPeer, Prepare, QUIET};
-use crate::common::stress::{
-    Next, Progress, assert_unique_payload, grow_receive_buffer, pauses, spin, unique_payload,
-};
-use crate::common::{StopOnDrop, privileged};
+use crate::common::stress::{Drained, Next, Progress, grow_receive_buffer, unique_payload};
+use electrode::Endpoint;
 use electrode::abi::Verdict;
 use electrode::config::{Backend, EndpointConfig, Offloads};
 use electrode::fabric::Family;
 use electrode::types::{OpNumber, ReplicaId, View};
-use electrode::{Endpoint, Event};
 
 /// Enough for the epoch to wrap.
 const FREEZES: u64 = 10_000;
@@ -61,25 +58,6 @@ impl Load {
     }
 }
 
-/// Verifies the follower's log as it is drained (C6).
-#[derive(Default)]
-struct Drained {
-    last: u64,
-    ops: u64,
-}
-
-impl Drained {
-    fn record(&mut self, event: &Event<'_>) {
-        if let Event::Logged { view, first, last, payload } = event {
-            assert_eq!(first.0, self.last + 1, "the log has a hole or a repetition");
-            assert_eq!(first, last);
-            assert_unique_payload(view.0, first.0, payload);
-            self.last = last.0;
-            self.ops += 1;
-        }
-    }
-}
-
 fn with_loaded_follower(test: impl FnOnce(&Load, &mut Endpoint)) {
     let fabric = fabric(2, Family::V4);
     let leader = MockPeer::new(&fabric, 0);
@@ -99,66 +77,39 @@ fn with_loaded_follower(test: impl FnOnce(&Load, &mut Endpoint)) {
     test(&load, &mut open(&fabric, 2, 1, &adjust));
 }
 
-/// Each epoch has its own view, so an ack identifies its epoch (C8).
 #[test]
 fn drain_covers_every_ack() {
-    if !privileged("drain_covers_every_ack") {
-        return;
-    }
+    require!(root);
     with_loaded_follower(|load, follower| {
-        let mut drained = Drained::default();
-        let mut tails = BTreeMap::new();
-        load.during(false, || {
-            for (view, pause) in (0..FREEZES).zip(pauses()) {
-                // The deadline is per epoch, because the total time depends on the machine.
-                let started = Instant::now();
-                follower.gate().follow(View(view), ReplicaId(0), OpNumber(drained.last)).unwrap();
-                load.progress.set(view, drained.last);
-                let base = drained.last;
-                // Mostly user space only drains; sometimes it appends and acknowledges as well (U8).
-                let budget = if view % 4 == 0 { 64 } else { 0 };
-                while drained.last == base {
-                    assert!(
-                        started.elapsed() < DEADLINE,
-                        "nothing logged in view {view}: {:?}",
-                        follower.stats()
-                    );
-                    follower.elec_poll_message(budget, &mut |event| drained.record(&event)).unwrap();
-                }
-                spin(pause);
-                let last = follower.gate().freeze(&mut |event| drained.record(&event)).unwrap();
-                assert_eq!(last.0, drained.last);
-                tails.insert(view, last.0);
-            }
-        });
+        let tails = load.during(false, || load.progress.cycle_gate(follower, |view| *view < FREEZES));
         let acked = load.progress.acked();
         assert!(acked.len() as u64 > FREEZES / 10 * 9, "only {} epochs had acks", acked.len());
-        for (view, op) in &acked {
-            assert!(*op <= tails[view], "view {view}: op {op} was acked, the drain returned {}", tails[view]);
-        }
+        load.progress.assert_drained(&tails);
         let stats = follower.stats().unwrap();
         assert!(stats.kernel(Verdict::TxAck) >= FREEZES / 2, "{stats:?}");
         assert!(stats.kernel(Verdict::PassFrozen) > 0, "no packet met a frozen gate: {stats:?}");
         assert!(stats.kernel(Verdict::TxAckRepeated) > 0, "the senders did not overlap: {stats:?}");
-        assert!(drained.ops >= FREEZES);
     });
 }
 
 /// User space appends out-of-order ops and then hands the log back to the kernel (U8).
 #[test]
 fn two_appenders_never_overlap() {
-    if !privileged("two_appenders_never_overlap") {
-        return;
-    }
+    require!(root);
     with_loaded_follower(|load, follower| {
         let mut drained = Drained::default();
         follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
         let mut user_appends = 0;
         load.during(true, || {
-            while user_appends < 100 || drained.ops < 1000 {
-                let (started, before) = (Instant::now(), (user_appends, drained.ops));
-                while (user_appends, drained.ops) == before {
-                    assert!(started.elapsed() < DEADLINE, "only {} ops: {:?}", drained.ops, follower.stats());
+            while user_appends < 100 || drained.last < 1000 {
+                let (started, before) = (Instant::now(), (user_appends, drained.last));
+                while (user_appends, drained.last) == before {
+                    assert!(
+                        started.elapsed() < DEADLINE,
+                        "only {} ops: {:?}",
+                        drained.last,
+                        follower.stats()
+                    );
                     for _ in 0..64 {
                         follower.elec_poll_message(256, &mut |event| drained.record(&event)).unwrap();
                     }
@@ -171,19 +122,17 @@ fn two_appenders_never_overlap() {
         assert!(acked <= tail.0, "op {acked} was acked, the drain returned {tail}");
         let stats = follower.stats().unwrap();
         assert!(stats.logged_by_kernel > 0 && stats.logged_by_user > 0, "{stats:?}");
-        assert_eq!(stats.logged_by_kernel + stats.logged_by_user, drained.ops);
+        assert_eq!(stats.logged_by_kernel + stats.logged_by_user, drained.last);
     });
 }
 
 /// This holds whether the kernel or user space counts (L8).
 #[test]
 fn acks_of_earlier_epoch_do_not_count() {
-    if !privileged("old_votes_die_with_the_opening") {
-        return;
-    }
+    require!(root);
     for quorum in [true, false] {
         let fabric = fabric(3, Family::V4);
-        let mut leader = open(&fabric, 3, 0, &|c: &mut EndpointConfig| {
+        let mut leader = open(&fabric, 3, 0, &|c| {
             c.backend = Backend::Ebpf;
             c.offloads = Offloads { quorum, ..Offloads::NONE };
         });
@@ -212,8 +161,6 @@ fn acks_of_earlier_epoch_do_not_count() {
         quorums(&mut leader, &[]);
         followers[0].ack(to, &Prepare { leader_epoch: new.0, ..Prepare::op(1) }, 1);
         quorums(&mut leader, &[1]);
-        let stats = leader.stats().unwrap();
-        let refused = stats.refused.iter().filter(|(v, _)| *v == Verdict::DropVoteStale).count();
-        assert_eq!(stats.kernel(Verdict::DropVoteStale) + refused as u64, 1, "{stats:?}");
+        assert_eq!(count(&leader, Verdict::DropVoteStale) + refused(&leader, Verdict::DropVoteStale), 1);
     }
 }

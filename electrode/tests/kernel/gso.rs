@@ -3,14 +3,13 @@
 use std::mem::offset_of;
 use std::ops::RangeInclusive;
 
-use crate::common::broadcaster::{count, followers_of, leader, payloads, receivers, resolve, skip_greeting};
+use crate::common::broadcaster::{payloads, resolved_leader};
 use crate::common::capture::{Capture, Tap};
 use crate::common::foreign::{Foreign, ForeignHook};
-use crate::common::group::{Recorder, commit_together, group, keys, members, open, round};
+use crate::common::group::{Recorder, commit_together, count, group, keys, members, open, round};
 use crate::common::hosts::fabric;
 use crate::common::mock_peer::{MockPeer, Prepare, payload_of};
 use crate::common::raw::set_option;
-use crate::common::{has_tcx, privileged};
 use electrode::abi::{FLAG_ACK_LATER, GSO_SEGMENTS_MAX, Header, Verdict};
 use electrode::config::{Backend, Hook, UdpSend};
 use electrode::fabric::{Fabric, Family};
@@ -37,9 +36,7 @@ fn packets(fabric: &Fabric, endpoints: &mut [Endpoint], lengths: &[usize]) -> us
 
 #[test]
 fn batch_arrives_as_one_packet() {
-    if !privileged("batch_arrives_as_one_packet") {
-        return;
-    }
+    require!(root);
     for (family, backend, has_keys) in [
         (Family::V4, Backend::Ebpf, false),
         (Family::V6, Backend::Ebpf, true),
@@ -62,9 +59,7 @@ fn batch_arrives_as_one_packet() {
 
 #[test]
 fn segmented_batch_is_logged_by_kernel() {
-    if !privileged("segmented_batch_is_logged_by_kernel") {
-        return;
-    }
+    require!(root);
     for (family, has_keys) in [(Family::V4, true), (Family::V6, false)] {
         let fabric = fabric(3, family);
         fabric.disable_gso(0).unwrap();
@@ -80,9 +75,7 @@ fn segmented_batch_is_logged_by_kernel() {
 /// Without TX checksum offload a GSO batch is not CHECKSUM_PARTIAL, yet its checksum field holds the pseudo-header sum.
 #[test]
 fn gso_batches_have_valid_checksums_with_and_without_tx_offload() {
-    if !privileged("gso_batches_have_valid_checksums_with_and_without_tx_offload") {
-        return;
-    }
+    require!(root);
     for (family, has_keys) in
         [(Family::V4, false), (Family::V4, true), (Family::V6, false), (Family::V6, true)]
     {
@@ -114,9 +107,7 @@ fn gso_batches_have_valid_checksums_with_and_without_tx_offload() {
 
 #[test]
 fn generic_xdp_passes_batches_to_user_space() {
-    if !privileged("generic_xdp_passes_batches_to_user_space") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(3, Family::V4);
     (0..3).for_each(|host| fabric.pin_neighbours(host).unwrap());
     let mut endpoints = group(&fabric, 3, |c| (c.backend, c.hook) = (Backend::Ebpf, Hook::XdpGeneric));
@@ -128,13 +119,9 @@ fn generic_xdp_passes_batches_to_user_space() {
 
 #[test]
 fn batches_for_different_targets_are_not_merged() {
-    if !privileged("batches_for_different_targets_are_not_merged") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(4, Family::V4);
-    let (mut leader, receivers) = (leader(&fabric, 4), receivers(&fabric, 4));
-    resolve(&mut leader, followers_of(4));
-    skip_greeting(&receivers);
+    let (mut leader, receivers) = resolved_leader(&fabric, 4);
     leader.set_gso(true);
     for (op, mask) in (1..).zip([0b0110, 0b0110, 0b1100, 0b1100]) {
         let round = Round { targets: ReplicaSet::from_mask(mask), ..round(4, op, 0, 1) };
@@ -147,13 +134,9 @@ fn batches_for_different_targets_are_not_merged() {
 
 #[test]
 fn dropped_batch_marks_all_its_rounds_missed() {
-    let name = "dropped_batch_marks_all_its_rounds_missed";
-    if !privileged(name) || !has_tcx(name) {
-        return;
-    }
+    require!(root, tcx);
     let fabric = fabric(4, Family::V4);
-    let (mut leader, _receivers) = (leader(&fabric, 4), receivers(&fabric, 4));
-    resolve(&mut leader, followers_of(4));
+    let (mut leader, _receivers) = resolved_leader(&fabric, 4);
     let _filter = Foreign::dropping(fabric.host(0).netns(), ForeignHook::TcxEgress, members(&fabric, 4)[2]);
     leader.set_gso(true);
     (1..=3).for_each(|op| leader.elec_broadcast(&round(4, op, 0, 1), b"op").unwrap());
@@ -209,9 +192,7 @@ impl Pair {
 
 #[test]
 fn only_complete_batch_is_acknowledged() {
-    if !privileged("only_complete_batch_is_acknowledged") {
-        return;
-    }
+    require!(root);
     let mut pair = Pair::new();
     for ops in [10..=12, 10..=12, 11..=14] {
         pair.send(&pair.segments(ops.clone()));
@@ -230,9 +211,7 @@ fn only_complete_batch_is_acknowledged() {
 
 #[test]
 fn unsupported_batch_goes_to_user_space() {
-    if !privileged("unsupported_batch_goes_to_user_space") {
-        return;
-    }
+    require!(root);
     let mut pair = Pair::new();
     // The log fills up in the middle of the second batch.
     pair.send(&pair.segments(10..=21));

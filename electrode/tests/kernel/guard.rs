@@ -6,12 +6,10 @@ use crate::common::foreign::command;
 use crate::common::group::{PORT, members};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, receive, socket};
-use crate::common::privileged;
 use crate::common::victim::{Attachment, Victim, config, guards_including_zombies, guards_of};
 use electrode::Endpoint;
 use electrode::fabric::{Fabric, Family};
 use electrode_testkit::by_tier;
-use electrode_testkit::isolated;
 
 fn status(pid: u32, field: &str) -> String {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
@@ -22,9 +20,7 @@ fn status(pid: u32, field: &str) -> String {
 /// Only our own filters and qdisc are removed, without `elecctl detach`.
 #[test]
 fn filters_are_removed_after_sigkill() {
-    if !privileged("filters_are_removed_after_sigkill") {
-        return;
-    }
+    require!(root);
     // The interface has no qdisc, an empty third-party one, or one with third-party filters.
     for foreign in ["", "clsact", "clsact and filters"] {
         let fabric = fabric(2, Family::V4);
@@ -62,9 +58,7 @@ fn filters_are_removed_after_sigkill() {
 
 #[test]
 fn qdisc_with_foreign_filters_stays() {
-    if !privileged("qdisc_with_foreign_filters_stays") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     let netns = fabric.host(1).netns();
     let victim = Victim::start(&fabric, 2, 1, Attachment::Clsact);
@@ -74,7 +68,7 @@ fn qdisc_with_foreign_filters_stays() {
     let filters = || {
         ["ingress", "egress"].map(|direction| command(netns, &format!("tc filter show dev eth0 {direction}")))
     };
-    wait_until("ours are gone", || filters().iter().all(|listing| !listing.contains("elec_")));
+    wait_until("our filters are removed", || filters().iter().all(|listing| !listing.contains("elec_")));
     wait_until("the guard exits", || !guard_in(&fabric));
     assert!(filters()[1].contains(&id), "{:?}", filters());
 }
@@ -82,10 +76,8 @@ fn qdisc_with_foreign_filters_stays() {
 /// A supervisor restarts a replica at once, while the old guard is still cleaning up.
 #[test]
 fn restarted_process_keeps_its_filters() {
-    if !privileged("restarted_process_keeps_its_filters") {
-        return;
-    }
-    // Fewer where the machine is emulated.
+    require!(root);
+    // Emulated machines set a lower number.
     let restarts = std::env::var("ELECTRODE_CYCLES").map_or(by_tier(8, 30), |value| value.parse().unwrap());
     let fabric = fabric(2, Family::V4);
     fabric.pin_neighbours(0).unwrap();
@@ -105,7 +97,7 @@ fn restarted_process_keeps_its_filters() {
     }
     victim.kill();
     // The qdisc may remain, if its creator exited while the next process was already using it.
-    wait_until("all are gone", || {
+    wait_until("all filters and guards are gone", || {
         let mut now = hook_listing(netns);
         now[0] =
             now[0].lines().filter(|line| !line.contains("clsact")).map(|line| format!("{line}\n")).collect();
@@ -122,9 +114,7 @@ fn is_guard(pid: u32) -> bool {
 /// A child must not have access to the gate or the log.
 #[test]
 fn maps_are_not_inherited_by_fork() {
-    if !privileged("maps_are_not_inherited_by_fork") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     let victim = Victim::start(&fabric, 2, 1, Attachment::Clsact);
     let smaps = std::fs::read_to_string(format!("/proc/{}/smaps", victim.pid())).unwrap();
@@ -147,9 +137,7 @@ fn maps_are_not_inherited_by_fork() {
 /// The replacement has the same handle and priority as our filter had.
 #[test]
 fn replaced_filter_is_not_removed() {
-    if !privileged("replaced_filter_is_not_removed") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     let netns = fabric.host(1).netns();
     let victim = Victim::start(&fabric, 2, 1, Attachment::Clsact);
@@ -187,9 +175,7 @@ fn guard_in(fabric: &Fabric) -> bool {
 /// The guard keeps only one capability and two sockets.
 #[test]
 fn guard_inherits_nothing() {
-    if !privileged("guard_inherits_nothing") {
-        return;
-    }
+    require!(root);
     const CAP_NET_ADMIN: u64 = 1 << 12;
     let fabric = fabric(2, Family::V4);
     let victim = Victim::start(&fabric, 2, 1, Attachment::Clsact);
@@ -213,9 +199,7 @@ fn guard_inherits_nothing() {
 /// A service manager signals all of a service's processes, and Ctrl-C signals the process group.
 #[test]
 fn guard_ignores_termination_signals() {
-    if !privileged("guard_ignores_termination_signals") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     let netns = fabric.host(1).netns();
     let before = hook_listing(netns);
@@ -235,9 +219,7 @@ fn guard_ignores_termination_signals() {
 /// Closing leaves no filter, process or zombie, even if the guard was killed first.
 #[test]
 fn guard_exits_with_last_endpoint() {
-    if !isolated() || !privileged("guard_exits_with_last_endpoint") {
-        return;
-    }
+    require!(isolated, root);
     let fabric = fabric(2, Family::V4);
     let netns = fabric.host(1).netns();
     let before = hook_listing(netns);

@@ -4,10 +4,9 @@ use std::net::SocketAddr;
 
 use crate::common::capture::{Capture, Tap};
 use crate::common::foreign::command;
-use crate::common::group::{PORT, Recorder, members, open, round};
+use crate::common::group::{PORT, Recorder, count, members, open, open_follower, round};
 use crate::common::hosts::{fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare, socket};
-use crate::common::privileged;
 use electrode::abi::{Header, Verdict};
 use electrode::config::{Backend, EndpointConfig};
 use electrode::fabric::{Fabric, Family};
@@ -16,16 +15,6 @@ use electrode::{Endpoint, Error};
 use zerocopy::{FromBytes, IntoBytes};
 
 const N: usize = 4;
-
-fn follower(fabric: &Fabric) -> Endpoint {
-    let mut follower = open(fabric, N, 1, &|c: &mut EndpointConfig| c.backend = Backend::Ebpf);
-    follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
-    follower
-}
-
-fn count(endpoint: &Endpoint, verdict: Verdict) -> u64 {
-    endpoint.stats().unwrap().kernel(verdict)
-}
 
 /// Asserts that every datagram gets `verdict`, and that none is acknowledged or logged.
 fn assert_rejected(
@@ -54,12 +43,10 @@ fn edited(datagram: &[u8], edit: impl Fn(&mut Header)) -> Vec<u8> {
 
 #[test]
 fn config_mismatch_is_reported_and_ignored() {
-    if !privileged("config_mismatch_is_reported_and_ignored") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(N, Family::V4);
     let (leader, mut endpoint, mut seen) =
-        (MockPeer::new(&fabric, 0), follower(&fabric), Recorder::default());
+        (MockPeer::new(&fabric, 0), open_follower(&fabric, N, &|_| {}), Recorder::default());
     let prepare = leader.datagram(&Prepare::op(1));
     let wrong = [
         edited(&prepare, |h| h.config_hash = 1.into()),
@@ -74,13 +61,11 @@ fn config_mismatch_is_reported_and_ignored() {
 
 #[test]
 fn only_leader_can_prepare() {
-    if !privileged("only_leader_can_prepare") {
-        return;
-    }
+    require!(root);
     for family in [Family::V4, Family::V6] {
         let fabric = fabric(N, family);
         let (leader, mut endpoint, mut seen) =
-            (MockPeer::new(&fabric, 0), follower(&fabric), Recorder::default());
+            (MockPeer::new(&fabric, 0), open_follower(&fabric, N, &|_| {}), Recorder::default());
         let prepare = leader.datagram(&Prepare::op(1));
         let claims = |sender: u8| edited(&prepare, |h| h.sender = sender);
         let commit = leader.origin.commit(View(0), Default::default(), OpNumber(9), ReplicaSet::EMPTY);
@@ -112,48 +97,12 @@ fn only_leader_can_prepare() {
     }
 }
 
-#[test]
-fn bad_checksum_is_dropped() {
-    if !privileged("bad_checksum_is_dropped") {
-        return;
-    }
-    let fabric = fabric(N, Family::V4);
-    let (leader, mut endpoint, mut seen) =
-        (MockPeer::new(&fabric, 0), follower(&fabric), Recorder::default());
-    let to = endpoint.local_addr();
-    let from = SocketAddr::new(fabric.host(0).addr(), PORT);
-    let macs = [fabric.host(0).mac(), fabric.host(1).mac()];
-    let frame = |flip: usize| {
-        let datagram = leader.datagram(&Prepare::op(1));
-        let mut frame = electrode::model::frame::build(
-            macs,
-            from,
-            to,
-            &datagram,
-            electrode::model::frame::Checksum::Full,
-        );
-        let at = frame.len() - flip;
-        frame[at] ^= 0x10;
-        frame
-    };
-    // In the payload, in the header's last op, in the UDP header's checksum.
-    let payload = Prepare::op(1).payload.len();
-    let flipped: Vec<_> = [1, payload + 80 - 40, payload + 80 + 1].map(frame).to_vec();
-    crate::common::capture::inject(fabric.host(0).netns(), "eth0", &flipped);
-    wait_until("the verdicts", || count(&endpoint, Verdict::DropChecksum) == 3);
-    seen.poll(&mut endpoint);
-    assert!(seen.log.is_empty());
-    assert_eq!(leader.acks_so_far(), [0u64; 0]);
-}
-
 /// Acks count only from a member's own address and expected incarnation (L2).
 #[test]
 fn forged_acks_do_not_count() {
-    if !privileged("forged_acks_do_not_count") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(N + 1, Family::V4);
-    let mut leader = open(&fabric, N, 0, &|c: &mut EndpointConfig| c.backend = Backend::Ebpf);
+    let mut leader = open(&fabric, N, 0, &|c| c.backend = Backend::Ebpf);
     let epoch = leader.gate().lead(View(0), OpNumber(0)).unwrap();
     let (to, mut seen) = (leader.local_addr(), Recorder::default());
     leader.elec_broadcast(&round(N, 1, 0, 2), b"x").unwrap();
@@ -186,7 +135,6 @@ fn forged_acks_do_not_count() {
         peer1.ack(to, &Prepare { tag: 9, ..prepare.clone() }, 1);
         peer1.ack(to, &Prepare { leader_epoch: epoch.0 + 1, ..prepare.clone() }, 1);
     });
-    expect(&mut leader, Verdict::DropViewOld, 0, &|| ());
     // After `expect_incarnation`, only the new incarnation counts.
     leader.expect_incarnation(ReplicaId(2), 7);
     let mut peer2 = MockPeer::new(&fabric, 2);
@@ -199,13 +147,11 @@ fn forged_acks_do_not_count() {
 
 #[test]
 fn oversized_payload_is_not_sent() {
-    if !privileged("oversized_payload_is_not_sent") {
-        return;
-    }
+    require!(root);
     for (family, limit) in [(Family::V4, 1392), (Family::V6, 1372)] {
         let fabric = fabric(N, family);
         fabric.pin_neighbours(0).unwrap();
-        let mut leader = open(&fabric, N, 0, &|c: &mut EndpointConfig| c.backend = Backend::Ebpf);
+        let mut leader = open(&fabric, N, 0, &|c| c.backend = Backend::Ebpf);
         leader.gate().lead(View(0), OpNumber(0)).unwrap();
         assert_eq!(leader.payload_bytes_max(), limit);
         let wire = Capture::new(fabric.switch(), "port0", Tap::Wire);
@@ -226,12 +172,10 @@ fn oversized_payload_is_not_sent() {
 
 #[test]
 fn small_mtu_limits_payload() {
-    if !privileged("small_mtu_limits_payload") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     command(fabric.host(1).netns(), "ip link set dev eth0 mtu 600");
-    let endpoint = open(&fabric, 2, 1, &|c: &mut EndpointConfig| c.backend = Backend::Ebpf);
+    let endpoint = open(&fabric, 2, 1, &|c| c.backend = Backend::Ebpf);
     assert_eq!(endpoint.payload_bytes_max(), 600 - 108);
     drop(endpoint);
     // A peer may have a larger MTU. Its payloads are accepted, and the stack fragments ours.
@@ -247,9 +191,7 @@ fn open_at(fabric: &Fabric, config: EndpointConfig) -> electrode::Result<Endpoin
 
 #[test]
 fn local_peer_disables_ebpf() {
-    if !privileged("local_peer_disables_ebpf") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     let own = fabric.host(1).addr();
     let config = EndpointConfig::new(vec![(own, PORT).into(), (own, PORT + 1).into()], ReplicaId(0));
@@ -264,9 +206,7 @@ fn local_peer_disables_ebpf() {
 
 #[test]
 fn non_ethernet_interface_is_rejected() {
-    if !privileged("non_ethernet_interface_is_rejected") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     let mut config = EndpointConfig::new(members(&fabric, 2), ReplicaId(1));
     config.backend = Backend::Ebpf;

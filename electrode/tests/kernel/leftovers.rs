@@ -1,6 +1,5 @@
 //! An endpoint leaks nothing after a drop, a failed open or SIGKILL. If a filter must stay, its gate lease disables it (F2).
 
-use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
 use crate::common::bpf_objects::{BpfObjects, hook_listing};
@@ -8,8 +7,8 @@ use crate::common::foreign::{clsact_drop, command};
 use crate::common::group::{PORT, members};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare, receive, socket};
+use crate::common::tcx;
 use crate::common::victim::{Attachment, Victim, config};
-use crate::common::{has_tcx, privileged, tcx};
 use electrode::abi::Verdict;
 use electrode::config::{Backend, TcMechanism, UdpSend};
 use electrode::fabric::{Fabric, Family};
@@ -30,9 +29,7 @@ fn open(fabric: &Fabric, attachment: Attachment) -> Endpoint {
 
 #[test]
 fn dropping_endpoints_leaves_nothing() {
-    if !privileged("dropping_endpoints_leaves_nothing") || !has_tcx("dropping_endpoints_leaves_nothing") {
-        return;
-    }
+    require!(root, tcx);
     for attachment in ATTACHMENTS {
         // The interface has no qdisc, an empty one, or one with a third-party filter.
         for foreign in ["", "clsact", "clsact and a filter"] {
@@ -72,9 +69,7 @@ fn dropping_endpoints_leaves_nothing() {
 
 #[test]
 fn failed_open_leaves_nothing() {
-    if !privileged("failed_open_leaves_nothing") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     let netns = fabric.host(1).netns();
     let first = open(&fabric, Attachment::XdpGeneric);
@@ -86,51 +81,16 @@ fn failed_open_leaves_nothing() {
     netns.run(|| Endpoint::open(second)).unwrap().err().expect("the XDP hook is in use");
     assert_eq!(hook_listing(netns), before);
     // Its port is free.
-    drop(socket_at(&fabric, PORT + 1));
+    drop(socket(fabric.host(1), PORT + 1));
     drop(first);
     netns.run(|| Endpoint::open(again)).unwrap().unwrap();
-}
-
-fn socket_at(fabric: &Fabric, port: u16) -> UdpSocket {
-    socket(fabric.host(1), port)
-}
-
-/// A17: acks stop with the owner.
-#[test]
-fn sigkill_detaches_links_and_stops_acks() {
-    if !privileged("sigkill_detaches_links_and_stops_acks")
-        || !has_tcx("sigkill_detaches_links_and_stops_acks")
-    {
-        return;
-    }
-    for attachment in [Attachment::Tcx, Attachment::XdpGeneric] {
-        let fabric = fabric(2, Family::V4);
-        let netns = fabric.host(1).netns();
-        let before = hook_listing(netns);
-        let leader = MockPeer::new(&fabric, 0);
-        let child = Victim::start(&fabric, 2, 1, attachment);
-        let objects = BpfObjects::in_namespace(netns);
-        objects.assert_complete(attachment);
-        leader.prepare_ops(members(&fabric, 2)[1], [1]);
-        assert_eq!(leader.acks_up_to(1), [1]);
-        child.kill();
-        wait_until("the objects are freed", || objects.are_freed());
-        assert_eq!(hook_listing(netns), before, "{attachment:?}");
-        // A new socket on the port receives what the programs used to consume.
-        let next = socket_at(&fabric, PORT);
-        leader.prepare_ops(members(&fabric, 2)[1], [2]);
-        assert!(receive(&next, DEADLINE).is_some());
-        assert_eq!(leader.acks_so_far(), [0u64; 0]);
-    }
 }
 
 /// A clsact filter outlives its process if the guard is killed too. Once its gate lease expires, it passes
 /// everything, and a new endpoint works beside it (F2).
 #[test]
 fn orphaned_clsact_filter_becomes_inert() {
-    if !privileged("orphaned_clsact_filter_becomes_inert") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     let netns = fabric.host(1).netns();
     let to = members(&fabric, 2)[1];
@@ -151,7 +111,7 @@ fn orphaned_clsact_filter_becomes_inert() {
     } {
         assert!(started.elapsed() < DEADLINE, "acks go on after the process died");
     }
-    let next = socket_at(&fabric, PORT);
+    let next = socket(fabric.host(1), PORT);
     leader.prepare_ops(to, [1, 2]);
     for op in [1, 2] {
         assert_eq!(receive(&next, DEADLINE).expect("the packet passes").0, leader.datagram(&Prepare::op(op)));
@@ -180,9 +140,7 @@ fn orphaned_clsact_filter_becomes_inert() {
 /// An orphaned filter delays recovery, whichever backend the new incarnation uses (D4).
 #[test]
 fn restart_waits_for_orphaned_filter_lease() {
-    if !privileged("restart_waits_for_orphaned_filter_lease") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     let open = |backend, tc| {
         let mut config = config(members(&fabric, 2), 1, Attachment::Clsact);
@@ -208,7 +166,7 @@ fn restart_waits_for_orphaned_filter_lease() {
         let endpoint = open(*backend, *tc);
         assert!(
             endpoint.previous_incarnation_expiry_ns() <= endpoint.now_ns(),
-            "{backend:?}: there was none"
+            "{backend:?}: there is no orphaned filter"
         );
     }
     let child = Victim::start(&fabric, 2, 1, Attachment::Clsact);

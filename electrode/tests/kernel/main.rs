@@ -1,5 +1,14 @@
 //! Tests of the eBPF programs on the running kernel, in network namespaces. They need root.
 
+/// Skips the calling test unless all of the named [`conditions`] hold.
+macro_rules! require {
+    ($($condition:ident),+) => {
+        if $(!crate::conditions::$condition())||+ {
+            return;
+        }
+    };
+}
+
 #[path = "../common/mod.rs"]
 mod common;
 
@@ -7,6 +16,7 @@ mod authenticated;
 mod broadcast;
 mod bypassed;
 mod coexist;
+mod conditions;
 #[cfg(feature = "cli")]
 mod cycles;
 mod devices;

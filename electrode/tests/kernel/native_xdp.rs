@@ -3,14 +3,13 @@
 use std::net::SocketAddr;
 
 use crate::common::capture::{Capture, Tap};
-use crate::common::group::{PORT, Recorder, group, open, poll_all_until, round};
-use crate::common::hosts::{fabric, pass_stubs, wait_until};
+use crate::common::group::{PORT, Recorder, group, open_follower, poll_all, poll_all_until, round};
+use crate::common::hosts::{fabric, fabric_with_offload, pass_stubs, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare};
-use crate::common::privileged;
 use electrode::abi::Verdict;
 use electrode::config::{Backend, EndpointConfig, Hook};
 use electrode::fabric::{Fabric, FabricConfig, Family};
-use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 use electrode::{Endpoint, attach_pass_stub};
 
 const N: usize = 5;
@@ -30,12 +29,12 @@ fn ten_rounds(fabric: &Fabric, setting: &str) -> Vec<Endpoint> {
 
     let sizes = [0, 1, 63, 511, endpoints[0].payload_bytes_max()];
     let payload = |op: u64| vec![op as u8; sizes[op as usize % sizes.len()]];
-    let mut seen: Vec<_> = (0..N).map(|_| Recorder::default()).collect();
+    let mut seen = vec![Recorder::default(); N];
     for op in 1..=10 {
         // Polling renews the gate leases.
-        poll_all_until(&mut endpoints, &mut seen, setting, |_| true);
+        poll_all(&mut endpoints, &mut seen);
         endpoints[0].elec_broadcast(&round(N, op, op - 1, N as u32 - 1), &payload(op)).unwrap();
-        poll_all_until(&mut endpoints, &mut seen, setting, |s| s.quorums.last() == Some(&op));
+        poll_all_until(&mut endpoints, &mut seen, setting, |s| s[0].quorums.last() == Some(&op));
     }
     endpoints[0].send_commit(OpNumber(10), peers).unwrap();
     endpoints[0].flush().unwrap();
@@ -64,11 +63,7 @@ fn ten_rounds(fabric: &Fabric, setting: &str) -> Vec<Endpoint> {
 fn with_and_without_offload(family: Family) {
     for (host_offload, port_offload) in [(true, true), (true, false), (false, false)] {
         let setting = format!("{family:?}, host offload {host_offload}, port offload {port_offload}");
-        let fabric = fabric(N, family);
-        for i in 0..N {
-            fabric.set_tx_checksum_offload(i, host_offload).unwrap();
-            fabric.set_port_tx_checksum_offload(i, port_offload).unwrap();
-        }
+        let fabric = fabric_with_offload(N, family, host_offload, port_offload);
         let _stubs = pass_stubs(&fabric);
         let wire = Capture::new(fabric.switch(), "port1", Tap::Wire);
         let endpoints = ten_rounds(&fabric, &setting);
@@ -85,24 +80,15 @@ fn with_and_without_offload(family: Family) {
 }
 
 #[test]
-fn ten_rounds_over_ipv4() {
-    if privileged("ten_rounds_over_ipv4") {
-        with_and_without_offload(Family::V4);
-    }
-}
-
-#[test]
-fn ten_rounds_over_ipv6() {
-    if privileged("ten_rounds_over_ipv6") {
-        with_and_without_offload(Family::V6);
-    }
+fn ten_rounds_over_ipv4_and_ipv6() {
+    require!(root);
+    with_and_without_offload(Family::V4);
+    with_and_without_offload(Family::V6);
 }
 
 #[test]
 fn ten_rounds_with_several_queues() {
-    if !privileged("ten_rounds_with_several_queues") {
-        return;
-    }
+    require!(root);
     let config = FabricConfig { hosts: N, queues: Some(2), ..FabricConfig::default() };
     let fabric = Fabric::new(config).unwrap();
     let _stubs = pass_stubs(&fabric);
@@ -111,9 +97,7 @@ fn ten_rounds_with_several_queues() {
 
 #[test]
 fn pass_stub_is_exclusive_and_detaches_on_drop() {
-    if !privileged("pass_stub_is_exclusive_and_detaches_on_drop") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     let port = fabric.port_name(1);
     let attach = |name: &str| fabric.switch().run(|| attach_pass_stub(name)).unwrap();
@@ -125,8 +109,7 @@ fn pass_stub_is_exclusive_and_detaches_on_drop() {
 
     let leader = MockPeer::new(&fabric, 0);
     let to = SocketAddr::new(fabric.host(1).addr(), PORT);
-    let mut follower = open(&fabric, 2, 1, &|c: &mut EndpointConfig| native(c));
-    follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
+    let _follower = open_follower(&fabric, 2, &native);
     leader.prepare_ops(to, [1]);
     assert_eq!(leader.acks_up_to(1), [1]);
     drop(stub);

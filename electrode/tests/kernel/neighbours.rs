@@ -4,47 +4,35 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use crate::common::broadcaster::{count, followers_of, leader, payloads, receivers, resolve, skip_greeting};
+use crate::common::broadcaster::{
+    followers_of, leader, payloads, receivers, resolve, resolved_leader, skip_greeting,
+};
 use crate::common::capture::{Capture, Tap};
 use crate::common::foreign::command;
-use crate::common::group::{PORT, Recorder, commit, group, round};
+use crate::common::group::{PORT, Recorder, commit, count, group, open, poll_all, poll_all_until, round};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
-use crate::common::privileged;
-use electrode::Endpoint;
 use electrode::abi::Verdict;
-use electrode::config::{Backend, EndpointConfig};
+use electrode::config::Backend;
 use electrode::fabric::Family;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
 /// Powers off each peer in turn. The others still complete the round.
 #[test]
 fn any_one_peer_may_be_powered_off() {
-    if !privileged("any_one_peer_may_be_powered_off") {
-        return;
-    }
+    require!(root);
     const N: usize = 5;
     let fabric = fabric(N, Family::V4);
     let mut endpoints = group(&fabric, N, |c| c.backend = Backend::Ebpf);
     let peers = followers_of(N);
     resolve(&mut endpoints[0], peers);
-    let mut seen: Vec<Recorder> = (0..N).map(|_| Recorder::default()).collect();
-    let poll_until =
-        |endpoints: &mut Vec<Endpoint>, seen: &mut Vec<Recorder>, done: &dyn Fn(&[Recorder]) -> bool| {
-            let started = Instant::now();
-            while !done(seen) {
-                assert!(started.elapsed() < DEADLINE, "{seen:?}");
-                for (endpoint, seen) in endpoints.iter_mut().zip(seen.iter_mut()) {
-                    seen.poll(endpoint);
-                }
-            }
-        };
+    let mut seen = vec![Recorder::default(); N];
     for (op, dead) in (1..).zip(1..N) {
         fabric.set_host_link(dead, false).unwrap();
         // The leader has not noticed, so it still copies to all peers.
         assert_eq!(endpoints[0].reached_by_broadcast(), peers);
         let round = round(N, op, 0, N as u32 - 2);
         endpoints[0].elec_broadcast(&round, b"x").unwrap();
-        poll_until(&mut endpoints, &mut seen, &|s| s[0].quorums.last() == Some(&op));
+        poll_all_until(&mut endpoints, &mut seen, "a quorum", |s| s[0].quorums.last() == Some(&op));
         assert_eq!(endpoints[0].acked(ReplicaId(dead as u8)).0, op - 1);
 
         fabric.set_host_link(dead, true).unwrap();
@@ -53,21 +41,17 @@ fn any_one_peer_may_be_powered_off() {
             assert!(started.elapsed() < DEADLINE, "the peer does not catch up");
             endpoints[0].resend(&round, ReplicaSet::EMPTY.with(ReplicaId(dead as u8)), b"x").unwrap();
             std::thread::sleep(Duration::from_millis(5));
-            for (endpoint, seen) in endpoints.iter_mut().zip(&mut seen) {
-                seen.poll(endpoint);
-            }
+            poll_all(&mut endpoints, &mut seen);
         }
     }
-    poll_until(&mut endpoints, &mut seen, &|s| s[1..].iter().all(|s| s.log.len() == N - 1));
+    poll_all_until(&mut endpoints, &mut seen, "all logs", |s| s[1..].iter().all(|s| s.log.len() == N - 1));
     assert_eq!(count(&endpoints[0], Verdict::CloneSent), (N as u64 - 1) * (N as u64 - 1));
     assert_eq!(seen[0].quorums, (1..N as u64).collect::<Vec<_>>());
 }
 
 #[test]
 fn unresolved_peer_does_not_block_others() {
-    if !privileged("unresolved_peer_does_not_block_others") {
-        return;
-    }
+    require!(root);
     const N: usize = 4;
     for dead in [1, N - 1] {
         let fabric = fabric(N, Family::V4);
@@ -88,9 +72,7 @@ fn unresolved_peer_does_not_block_others() {
 
 #[test]
 fn neighbour_gets_unicast_until_resolved() {
-    if !privileged("neighbour_gets_unicast_until_resolved") {
-        return;
-    }
+    require!(root);
     const N: usize = 4;
     for family in [Family::V4, Family::V6] {
         let fabric = fabric(N, family);
@@ -117,16 +99,11 @@ fn neighbour_gets_unicast_until_resolved() {
 
 #[test]
 fn mac_change_is_followed() {
-    if !privileged("mac_change_is_followed") {
-        return;
-    }
+    require!(root);
     const N: usize = 3;
     const MAC: [u8; 6] = [2, 0, 0, 0, 9, 9];
     let fabric = fabric(N, Family::V4);
-    let mut leader = leader(&fabric, N);
-    let receivers = receivers(&fabric, N);
-    resolve(&mut leader, followers_of(N));
-    skip_greeting(&receivers);
+    let (mut leader, receivers) = resolved_leader(&fabric, N);
 
     command(fabric.host(2).netns(), "ip link set dev eth0 address 02:00:00:00:09:09");
     // Sending triggers an ARP request, which tells the leader the new MAC address.
@@ -149,9 +126,7 @@ fn mac_change_is_followed() {
 
 #[test]
 fn failed_neighbour_is_dropped() {
-    if !privileged("failed_neighbour_is_dropped") {
-        return;
-    }
+    require!(root);
     const N: usize = 4;
     let fabric = fabric(N, Family::V4);
     // Makes the kernel give up on a neighbour within milliseconds.
@@ -164,11 +139,8 @@ fn failed_neighbour_is_dropped() {
         std::fs::write("/proc/sys/net/ipv4/neigh/eth0/retrans_time_ms", "10").unwrap();
     };
     fabric.host(0).netns().run(shorten_timeouts).unwrap();
-    let mut leader = leader(&fabric, N);
-    let receivers = receivers(&fabric, N);
+    let (mut leader, receivers) = resolved_leader(&fabric, N);
     let (peers, alive) = (followers_of(N), followers_of(N).without(ReplicaId(2)));
-    resolve(&mut leader, peers);
-    skip_greeting(&receivers);
 
     fabric.set_host_link(2, false).unwrap();
     let started = Instant::now();
@@ -195,19 +167,14 @@ fn failed_neighbour_is_dropped() {
 /// The neighbour entry disappears between queueing and sending.
 #[test]
 fn neighbour_lost_before_flush_is_reported() {
-    if !privileged("neighbour_lost_before_flush_is_reported") {
-        return;
-    }
+    require!(root);
     const N: usize = 5;
     // The first, one in the middle, the last, and all of them.
     for lost in [0b00010u32, 0b00100, 0b10000, 0b11110] {
         let lost = ReplicaSet::from_mask(lost);
         let fabric = fabric(N, Family::V4);
-        let mut leader = leader(&fabric, N);
-        let receivers = receivers(&fabric, N);
+        let (mut leader, receivers) = resolved_leader(&fabric, N);
         let peers = followers_of(N);
-        resolve(&mut leader, peers);
-        skip_greeting(&receivers);
         let wire = Capture::new(fabric.switch(), "port0", Tap::Wire);
         leader.elec_broadcast(&round(N, 1, 0, 1), b"copied").unwrap();
         for peer in lost.iter() {
@@ -229,9 +196,7 @@ fn neighbour_lost_before_flush_is_reported() {
 /// Hosts with two uplinks use such routing rules.
 #[test]
 fn source_routing_rule_is_followed() {
-    if !privileged("source_routing_rule_is_followed") {
-        return;
-    }
+    require!(root);
     const N: usize = 4;
     let fabric = fabric(N, Family::V4);
     let mut leader = leader(&fabric, N);
@@ -249,14 +214,12 @@ fn source_routing_rule_is_followed() {
 /// The last member moves to another host, where it gets copies and sends acks.
 #[test]
 fn member_address_change_is_followed() {
-    if !privileged("member_address_change_is_followed") {
-        return;
-    }
+    require!(root);
     const N: usize = 3;
     let fabric = fabric(N + 1, Family::V4);
     let mut endpoints = group(&fabric, N, |c| c.backend = Backend::Ebpf);
     resolve(&mut endpoints[0], followers_of(N));
-    let (last, to) = (ReplicaId(2), SocketAddr::new(fabric.host(N).addr(), PORT));
+    let to = SocketAddr::new(fabric.host(N).addr(), PORT);
     let mut members = endpoints[0].members().to_vec();
     members[2] = members[1];
     let refused = endpoints[0].move_members(&members).unwrap_err().to_string();
@@ -265,9 +228,7 @@ fn member_address_change_is_followed() {
     members[2] = to;
     endpoints.iter_mut().for_each(|endpoint| endpoint.move_members(&members).unwrap());
 
-    let mut config = EndpointConfig::new(endpoints[0].members().to_vec(), last);
-    config.backend = Backend::Ebpf;
-    let mut newcomer = fabric.host(N).netns().run(|| Endpoint::open(config)).unwrap().unwrap();
+    let mut newcomer = open(&fabric, N, 2, &|c| (c.backend, c.members) = (Backend::Ebpf, members.clone()));
     newcomer.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
     endpoints.push(newcomer);
     resolve(&mut endpoints[0], followers_of(N));

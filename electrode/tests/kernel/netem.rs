@@ -4,9 +4,8 @@
 use std::time::{Duration, Instant};
 
 use crate::common::foreign::command;
-use crate::common::group::{Entry, Recorder, group, round};
+use crate::common::group::{Entry, Recorder, group, poll_all, round};
 use crate::common::hosts::{DEADLINE, fabric};
-use crate::common::privileged;
 use electrode::abi::Verdict;
 use electrode::config::Backend;
 use electrode::fabric::Family;
@@ -41,9 +40,7 @@ fn commit_all(endpoints: &mut [Endpoint], seen: &mut [Recorder]) {
             endpoints[0].elec_broadcast(&round(N, sent, done, 1), &payload(sent)).unwrap();
         }
         endpoints[0].wait(RESEND, WakePolicy::Eager).unwrap();
-        for (endpoint, seen) in endpoints.iter_mut().zip(seen.iter_mut()) {
-            seen.poll(endpoint);
-        }
+        poll_all(endpoints, seen);
         let best = seen[0].quorums.iter().max().copied().unwrap_or(0);
         if best > done {
             (done, started) = (best, Instant::now());
@@ -56,9 +53,7 @@ fn commit_all(endpoints: &mut [Endpoint], seen: &mut [Recorder]) {
 #[test]
 #[ignore = "needs sch_netem and sch_fq: scripts/kernels runs it"]
 fn netem_and_fq_lose_nothing() {
-    if !privileged("netem_and_fq_lose_nothing") {
-        return;
-    }
+    require!(root);
     for family in [Family::V4, Family::V6] {
         let fabric = fabric(N, family);
         for i in 0..N {
@@ -68,7 +63,7 @@ fn netem_and_fq_lose_nothing() {
             command(host.netns(), &format!("tc qdisc replace dev {} root fq", host.interface()));
         }
         let mut endpoints = group(&fabric, N, |c| c.backend = Backend::Ebpf);
-        let mut seen: Vec<_> = (0..N).map(|_| Recorder::default()).collect();
+        let mut seen = vec![Recorder::default(); N];
         commit_all(&mut endpoints, &mut seen);
         // Each follower gets what it still misses.
         let started = Instant::now();
@@ -81,9 +76,7 @@ fn netem_and_fq_lose_nothing() {
             let next = seen[1..].iter().map(|s| s.log.len() as u64 + 1).min().unwrap();
             resend(&mut endpoints[0], next.min(OPS));
             std::thread::sleep(Duration::from_millis(5));
-            for (endpoint, seen) in endpoints.iter_mut().zip(seen.iter_mut()) {
-                seen.poll(endpoint);
-            }
+            poll_all(&mut endpoints, &mut seen);
         }
         let expected: Vec<_> =
             (1..=OPS).map(|op| Entry { first: op, last: op, payload: payload(op) }).collect();
@@ -99,9 +92,7 @@ fn netem_and_fq_lose_nothing() {
 #[test]
 #[ignore = "needs sch_fq: scripts/kernels runs it"]
 fn fq_paces_long_messages() {
-    if !privileged("fq_paces_long_messages") {
-        return;
-    }
+    require!(root);
     for family in [Family::V4, Family::V6] {
         let fabric = fabric(N, family);
         let mut endpoints = group(&fabric, N, |c| c.backend = Backend::Ebpf);

@@ -2,14 +2,13 @@
 
 use std::time::Instant;
 
-use crate::common::group::{Recorder, group, round};
+use crate::common::group::{Recorder, group, poll_all_until, round};
 use crate::common::hosts::{DEADLINE, fabric};
-use crate::common::privileged;
+use electrode::Stats;
 use electrode::abi::Verdict;
 use electrode::config::{Backend, EndpointConfig, Hook, Offloads, TcMechanism};
 use electrode::fabric::Family;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
-use electrode::{Endpoint, Stats};
 
 fn ebpf(config: &mut EndpointConfig) {
     config.backend = Backend::Ebpf;
@@ -20,7 +19,7 @@ fn ten_rounds(n: usize, family: Family, adjust: impl Fn(&mut EndpointConfig)) ->
     let fabric = fabric(n, family);
     let mut endpoints = group(&fabric, n, &adjust);
     let peers = ReplicaSet::all(n).without(ReplicaId(0));
-    let mut seen: Vec<Recorder> = (0..n).map(|_| Recorder::default()).collect();
+    let mut seen = vec![Recorder::default(); n];
     // The first packets resolve the neighbours, by unicast.
     let is_ebpf = endpoints[0].choice().backend == "ebpf";
     let started = Instant::now();
@@ -32,23 +31,13 @@ fn ten_rounds(n: usize, family: Family, adjust: impl Fn(&mut EndpointConfig)) ->
 
     let largest = endpoints[0].payload_bytes_max();
     let sizes = [0, 1, 64, 511, largest];
-    let step =
-        |endpoints: &mut Vec<Endpoint>, seen: &mut Vec<Recorder>, done: &dyn Fn(&[Recorder]) -> bool| {
-            let started = Instant::now();
-            while !done(seen) {
-                assert!(started.elapsed() < DEADLINE, "{seen:?}\n{:?}", endpoints[1].stats());
-                for (endpoint, seen) in endpoints.iter_mut().zip(seen.iter_mut()) {
-                    seen.poll(endpoint);
-                }
-            }
-        };
     for op in 1..=10u64 {
         let payload = vec![op as u8; sizes[op as usize % 5]];
         endpoints[0].elec_broadcast(&round(n, op, op - 1, (n / 2) as u32), &payload).unwrap();
-        step(&mut endpoints, &mut seen, &|s| s[0].quorums.last() == Some(&op));
+        poll_all_until(&mut endpoints, &mut seen, "a quorum", |s| s[0].quorums.last() == Some(&op));
     }
     endpoints[0].send_commit(OpNumber(10), peers).unwrap();
-    step(&mut endpoints, &mut seen, &|s| s[1..].iter().all(|s| s.commit == 10));
+    poll_all_until(&mut endpoints, &mut seen, "the commit", |s| s[1..].iter().all(|s| s.commit == 10));
 
     assert_eq!(seen[0].quorums, (1..=10).collect::<Vec<_>>());
     for follower in &seen[1..] {
@@ -69,9 +58,7 @@ fn adjusted(adjust: &impl Fn(&mut EndpointConfig)) -> Offloads {
 
 #[test]
 fn all_three_over_ipv4() {
-    if !privileged("all_three_over_ipv4") {
-        return;
-    }
+    require!(root);
     let stats = ten_rounds(5, Family::V4, ebpf);
     assert_eq!(stats[0].kernel(Verdict::Carrier), 11, "{:?}", stats[0]);
     assert_eq!(stats[0].kernel(Verdict::CloneSent), 44);
@@ -85,9 +72,7 @@ fn all_three_over_ipv4() {
 
 #[test]
 fn all_three_over_ipv6() {
-    if !privileged("all_three_over_ipv6") {
-        return;
-    }
+    require!(root);
     let stats = ten_rounds(3, Family::V6, ebpf);
     assert_eq!(stats[0].kernel(Verdict::CloneSent), 22, "{:?}", stats[0]);
     assert!(stats[1..].iter().all(|f| f.kernel(Verdict::TxAck) == 10));
@@ -95,9 +80,7 @@ fn all_three_over_ipv6() {
 
 #[test]
 fn each_offload_alone() {
-    if !privileged("each_offload_alone") {
-        return;
-    }
+    require!(root);
     let none = Offloads::NONE;
     for offloads in [
         Offloads { broadcast: true, ..none },
@@ -105,10 +88,7 @@ fn each_offload_alone() {
         Offloads { quorum: true, ..none },
         none,
     ] {
-        let stats = ten_rounds(3, Family::V4, |c| {
-            ebpf(c);
-            c.offloads = offloads;
-        });
+        let stats = ten_rounds(3, Family::V4, |c| (c.backend, c.offloads) = (Backend::Ebpf, offloads));
         assert_eq!(stats[0].kernel(Verdict::Carrier) > 0, offloads.broadcast, "{offloads:?}");
         assert_eq!(stats[1].kernel(Verdict::TxAck) > 0, offloads.fast_ack, "{offloads:?}");
         let counted = stats[0].kernel(Verdict::PassQuorum) + stats[0].kernel(Verdict::DropQuorumQuiet);
@@ -117,34 +97,17 @@ fn each_offload_alone() {
 }
 
 #[test]
-fn clsact_where_there_is_no_tcx() {
-    if !privileged("clsact_where_there_is_no_tcx") {
-        return;
+fn clsact_and_generic_xdp() {
+    require!(root);
+    for (hook, tc) in [(Hook::Auto, TcMechanism::Clsact), (Hook::XdpGeneric, TcMechanism::Auto)] {
+        let stats = ten_rounds(3, Family::V4, |c| (c.backend, c.hook, c.tc) = (Backend::Ebpf, hook, tc));
+        assert_eq!(stats[1].kernel(Verdict::TxAck), 10, "{hook:?}: {:?}", stats[1]);
     }
-    let stats = ten_rounds(3, Family::V4, |c| {
-        ebpf(c);
-        c.tc = TcMechanism::Clsact;
-    });
-    assert_eq!(stats[1].kernel(Verdict::TxAck), 10);
-}
-
-#[test]
-fn generic_xdp() {
-    if !privileged("generic_xdp") {
-        return;
-    }
-    let stats = ten_rounds(3, Family::V4, |c| {
-        ebpf(c);
-        c.hook = Hook::XdpGeneric;
-    });
-    assert_eq!(stats[1].kernel(Verdict::TxAck), 10, "{:?}", stats[1]);
 }
 
 #[test]
 fn sockets_alone() {
-    if !privileged("sockets_alone") {
-        return;
-    }
+    require!(root);
     for name in ["udp", "udp-sendto", "udp-multicast"] {
         let backend: Backend = name.parse().unwrap();
         let stats = ten_rounds(3, Family::V4, |c| c.backend = backend);
@@ -156,9 +119,7 @@ fn sockets_alone() {
 /// Cumulative rounds of one flush share an ack per follower, whereas independent rounds need one each.
 #[test]
 fn burst_needs_one_ack() {
-    if !privileged("burst_needs_one_ack") {
-        return;
-    }
+    require!(root);
     for (independent, acks) in [(false, 1), (true, 10)] {
         let fabric = fabric(3, Family::V4);
         fabric.pin_neighbours(0).unwrap();
@@ -184,9 +145,7 @@ fn burst_needs_one_ack() {
 /// A peer that gets no later Prepare of the burst acknowledges the one that it gets.
 #[test]
 fn burst_to_different_peers_is_acknowledged_by_each() {
-    if !privileged("burst_to_different_peers_is_acknowledged_by_each") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(3, Family::V4);
     fabric.pin_neighbours(0).unwrap();
     let mut endpoints = group(&fabric, 3, ebpf);

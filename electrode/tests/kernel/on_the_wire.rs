@@ -2,37 +2,26 @@
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
+use crate::common::broadcaster::{followers_of, leader, resolved_leader};
 use crate::common::capture::{Capture, Frame, Tap};
-use crate::common::group::{PORT, Recorder, group, open, round};
-use crate::common::hosts::{DEADLINE, fabric, wait_until};
+use crate::common::group::{PORT, Recorder, group, round};
+use crate::common::hosts::{DEADLINE, fabric, fabric_with_offload, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare, receive, receive_all, socket};
-use crate::common::privileged;
+use crate::common::raw::ifindex;
 use electrode::abi::Verdict;
-use electrode::config::{Backend, EndpointConfig, Hook, Offloads};
+use electrode::config::{Backend, Hook};
 use electrode::fabric::{Fabric, Family};
-use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::types::{OpNumber, ReplicaSet};
 use electrode::{Endpoint, wire};
 use socket2::SockRef;
 
 const N: usize = 4;
 
-fn peers() -> ReplicaSet {
-    ReplicaSet::all(N).without(ReplicaId(0))
-}
-
+/// Resolves the peers with a Commit, which, unlike a message, does not reach the followers' sockets.
 fn resolve(leader: &mut Endpoint) {
-    leader.send_commit(OpNumber(0), peers()).unwrap();
+    leader.send_commit(OpNumber(0), followers_of(N)).unwrap();
     leader.flush().unwrap();
-    wait_until("neighbours are resolved", || leader.reached_by_broadcast() == peers());
-}
-
-fn broadcaster(fabric: &Fabric) -> Endpoint {
-    let mut leader = open(fabric, N, 0, &|c: &mut EndpointConfig| {
-        c.backend = Backend::Ebpf;
-        c.offloads = Offloads { broadcast: true, ..Offloads::NONE };
-    });
-    leader.gate().lead(View(0), OpNumber(0)).unwrap();
-    leader
+    wait_until("neighbours are resolved", || leader.reached_by_broadcast() == followers_of(N));
 }
 
 /// Returns combinations of address family, checksum offload at the host, and checksum offload at the switch.
@@ -44,27 +33,18 @@ fn offload_settings() -> impl Iterator<Item = (Family, bool, bool)> {
 /// Plain sockets receive the copies; the kernel drops what has a wrong checksum.
 #[test]
 fn copies_have_valid_checksums() {
-    if !privileged("copies_have_right_checksums") {
-        return;
-    }
+    require!(root);
     for (family, host_offload, port_offload) in offload_settings() {
         let setting = format!("{family:?}, host offload {host_offload}, port offload {port_offload}");
-        let fabric = fabric(N, family);
-        for i in 0..N {
-            fabric.set_tx_checksum_offload(i, host_offload).unwrap();
-            fabric.set_port_tx_checksum_offload(i, port_offload).unwrap();
-        }
-        let mut leader = broadcaster(&fabric);
-        let receivers: Vec<_> = (1..N).map(|i| socket(fabric.host(i), PORT)).collect();
-        resolve(&mut leader);
-        receivers.iter().for_each(|r| drop(receive(r, DEADLINE).unwrap()));
+        let fabric = fabric_with_offload(N, family, host_offload, port_offload);
+        let (mut leader, receivers) = resolved_leader(&fabric, N);
 
         let wire = Capture::new(fabric.switch(), "port0", Tap::Wire);
         let sizes = [0, 1, 2, 3, 63, 64, 511, 512, 1023, 1371, leader.payload_bytes_max()];
         let payloads: Vec<Vec<u8>> =
             sizes.iter().map(|n| (0..*n).map(|i| i as u8 ^ 0xa5).collect()).collect();
         for payload in &payloads {
-            leader.broadcast_message(peers(), payload).unwrap();
+            leader.broadcast_message(followers_of(N), payload).unwrap();
         }
         leader.flush().unwrap();
         assert_eq!(leader.stats().unwrap().kernel(Verdict::CloneSent), 3 * sizes.len() as u64);
@@ -99,21 +79,12 @@ fn ipv4_header_is_right(frame: &[u8]) -> bool {
 /// Covers the two hooks that work on veth without a pass stub.
 #[test]
 fn acks_have_valid_checksums() {
-    if !privileged("acks_have_right_checksums") {
-        return;
-    }
+    require!(root);
     for (family, host_offload, port_offload) in offload_settings() {
         for hook in [Hook::Tc, Hook::XdpGeneric] {
             let setting = format!("{hook:?} {family:?}, host {host_offload}, port {port_offload}");
-            let fabric = fabric(N, family);
-            for i in 0..N {
-                fabric.set_tx_checksum_offload(i, host_offload).unwrap();
-                fabric.set_port_tx_checksum_offload(i, port_offload).unwrap();
-            }
-            let mut endpoints = group(&fabric, N, |c| {
-                c.backend = Backend::Ebpf;
-                c.hook = hook;
-            });
+            let fabric = fabric_with_offload(N, family, host_offload, port_offload);
+            let mut endpoints = group(&fabric, N, |c| (c.backend, c.hook) = (Backend::Ebpf, hook));
             resolve(&mut endpoints[0]);
             let [sent, arriving] =
                 ["port1", "port0"].map(|port| Capture::new(fabric.switch(), port, Tap::Wire));
@@ -166,7 +137,7 @@ fn join(fabric: &Fabric, i: usize, group: SocketAddr) -> UdpSocket {
             // Binding the link-local group address would need a scope ID.
             SocketAddr::V6(_) => UdpSocket::bind(("::", group.port())).unwrap(),
         };
-        let index = eth0_index();
+        let index = ifindex("eth0");
         match (group.ip(), own) {
             (IpAddr::V4(group), IpAddr::V4(own)) => socket.join_multicast_v4(&group, &own).unwrap(),
             (IpAddr::V6(group), _) => socket.join_multicast_v6(&group, index).unwrap(),
@@ -186,12 +157,10 @@ fn is_ip_multicast(frame: &Frame, group: SocketAddr) -> bool {
 
 #[test]
 fn template_never_leaves_the_host() {
-    if !privileged("template_never_leaves_the_host") {
-        return;
-    }
+    require!(root);
     for family in [Family::V4, Family::V6] {
         let fabric = fabric(N + 1, family);
-        let mut leader = broadcaster(&fabric);
+        let mut leader = leader(&fabric, N);
         let wires = ["port0", "port4"].map(|port| Capture::new(fabric.switch(), port, Tap::Wire));
         let group = template_group(family);
         let listener = join(&fabric, 4, group);
@@ -206,7 +175,7 @@ fn template_never_leaves_the_host() {
         fabric.flush_neighbours(0).unwrap();
         wait_until("the next hops are cleared", || leader.reached_by_broadcast().is_empty());
         leader.flush().unwrap();
-        assert_eq!(leader.take_missed(OpNumber(2)), peers());
+        assert_eq!(leader.take_missed(OpNumber(2)), followers_of(N));
 
         assert!(leader.stats().unwrap().kernel(Verdict::Carrier) > 2);
         for wire in &wires {
@@ -223,7 +192,7 @@ fn template_never_leaves_the_host() {
         match fabric.host(0).addr() {
             IpAddr::V4(own) => raw.set_multicast_if_v4(&own).unwrap(),
             IpAddr::V6(_) => {
-                raw.set_multicast_if_v6(fabric.host(0).netns().run(eth0_index).unwrap()).unwrap()
+                raw.set_multicast_if_v6(fabric.host(0).netns().run(|| ifindex("eth0")).unwrap()).unwrap()
             }
         }
         let receivers: Vec<_> = (1..N).map(|i| socket(fabric.host(i), PORT)).collect();
@@ -242,23 +211,14 @@ fn template_never_leaves_the_host() {
     }
 }
 
-fn eth0_index() -> u32 {
-    electrode::Interface::all().unwrap().into_iter().find(|i| i.name == "eth0").unwrap().index
-}
-
 #[test]
 fn multicast_route_does_not_leak_templates() {
-    if !privileged("multicast_route_does_not_leak_templates") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(N, Family::V4).with_multicast_routes().unwrap();
-    let mut leader = broadcaster(&fabric);
-    let receivers: Vec<_> = (1..N).map(|i| socket(fabric.host(i), PORT)).collect();
-    resolve(&mut leader);
-    receivers.iter().for_each(|r| drop(receive(r, DEADLINE).unwrap()));
+    let (mut leader, receivers) = resolved_leader(&fabric, N);
 
     let wire = Capture::new(fabric.switch(), "port0", Tap::Wire);
-    leader.broadcast_message(peers(), b"to all").unwrap();
+    leader.broadcast_message(followers_of(N), b"to all").unwrap();
     leader.flush().unwrap();
     assert_eq!(leader.stats().unwrap().kernel(Verdict::CloneSent), 3);
     assert!(receivers.iter().all(|receiver| receive_all(receiver).len() == 1));

@@ -6,7 +6,6 @@ use crate::common::foreign::{Foreign, ForeignHook};
 use crate::common::group::{members, open};
 use crate::common::hosts::fabric;
 use crate::common::mock_peer::{MockPeer, payload_of};
-use crate::common::privileged;
 use electrode::config::{Backend, EndpointConfig, Hook, UdpSend};
 use electrode::fabric::{BpfFs, Fabric, Family};
 use electrode::types::{OpNumber, ReplicaId, View};
@@ -63,7 +62,7 @@ impl Pair {
 }
 
 fn start(fabric: &Fabric, logs: &BpfFs, backend: Backend, tail: u64) -> Endpoint {
-    let mut follower = open(fabric, 2, 1, &|c: &mut EndpointConfig| c.backend = backend);
+    let mut follower = open(fabric, 2, 1, &|c| c.backend = backend);
     follower.pin_log(&logs.path().join("1")).unwrap();
     follower.gate().follow(VIEW, ReplicaId(0), OpNumber(tail)).unwrap();
     follower
@@ -81,9 +80,7 @@ fn recover(log: &std::path::Path, from: u64, view: View) -> (Vec<u64>, bool) {
 
 #[test]
 fn acknowledged_ops_survive_the_process() {
-    if !privileged("acknowledged_ops_survive_the_process") {
-        return;
-    }
+    require!(root);
     let mut pair = Pair::new(Backend::Ebpf);
     let to = pair.follower.local_addr();
     pair.leader.prepare_ops(to, 1..=3);
@@ -112,9 +109,7 @@ fn acknowledged_ops_survive_the_process() {
 /// Ops from the slow path are acknowledged only once they are stored, and the kernel resumes only then.
 #[test]
 fn unstored_ops_are_not_acknowledged() {
-    if !privileged("unstored_ops_are_not_acknowledged") {
-        return;
-    }
+    require!(root);
     for backend in [Backend::Ebpf, Backend::Udp(UdpSend::Mmsg)] {
         let mut pair = Pair::new(backend);
         let to = pair.follower.local_addr();
@@ -146,12 +141,10 @@ fn unstored_ops_are_not_acknowledged() {
 
 #[test]
 fn pinning_outside_bpffs_fails() {
-    if !privileged("pinning_outside_bpffs_fails") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     let dir = tempfile::tempdir().unwrap();
-    let mut follower = open(&fabric, 2, 1, &|c: &mut EndpointConfig| c.backend = Backend::Ebpf);
+    let mut follower = open(&fabric, 2, 1, &|c| c.backend = Backend::Ebpf);
     let error = follower.pin_log(&dir.path().join("1")).unwrap_err().to_string();
     assert!(error.contains("mount -t bpf") && error.contains("bind-mount the host's"), "{error}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
@@ -160,9 +153,7 @@ fn pinning_outside_bpffs_fails() {
 /// The XDP hook is taken, so an attempt to attach fails with another error.
 #[test]
 fn log_directory_is_validated_before_attaching() {
-    if !privileged("log_directory_is_validated_before_attaching") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     let netns = fabric.host(1).netns();
     let _foreign = Foreign::passing(netns, ForeignHook::Xdp);

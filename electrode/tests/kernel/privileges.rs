@@ -8,15 +8,14 @@ use std::process::{Command, Stdio};
 
 use crate::common::group::{Recorder, members};
 use crate::common::hosts::fabric;
-use crate::common::mock_peer::MockPeer;
+use crate::common::mock_peer::{MockPeer, Prepare};
+use crate::common::tcx;
 use crate::common::victim::guards_of;
-use crate::common::{privileged, tcx};
 use electrode::abi::Verdict;
 use electrode::config::{Backend, EndpointConfig, Hook, TcMechanism};
 use electrode::fabric::{Fabric, Family, NetNs};
-use electrode::types::{OpNumber, ReplicaId, View};
+use electrode::types::{ReplicaId, View};
 use electrode::{Endpoint, Result, privileges};
-use electrode_testkit::isolated;
 
 const CAP_NET_ADMIN: u32 = 12;
 const CAP_PERFMON: u32 = 38;
@@ -44,7 +43,7 @@ fn keep_only(capabilities: &[u32]) {
         let word = &mut data[*capability as usize / 32];
         (word.effective, word.permitted) = (word.effective | bit, word.permitted | bit);
     }
-    // SAFETY: the two structures of version 3 of the interface, which change this thread alone.
+    // SAFETY: the header and the two data words have the layout of capability version 3.
     let result = unsafe { libc::syscall(libc::SYS_capset, &raw const header, data.as_ptr()) };
     assert_eq!(result, 0, "capset: {}", std::io::Error::last_os_error());
 }
@@ -69,9 +68,7 @@ fn open_with<T: Send>(
 /// The error names the missing capability, and `auto` reports it as the reason for falling back.
 #[test]
 fn missing_capability_is_named() {
-    if !isolated() || !privileged("missing_capability_is_named") {
-        return;
-    }
+    require!(isolated, root);
     let fabric = fabric(2, Family::V4);
     for (kept, missing) in [
         (&[][..], "CAP_BPF"),
@@ -96,30 +93,10 @@ fn missing_capability_is_named() {
     }
 }
 
-/// What the error recommends is enough, for every way of attaching.
-#[test]
-fn documented_capabilities_suffice() {
-    if !isolated() || !privileged("documented_capabilities_suffice") {
-        return;
-    }
-    let fabric = fabric(2, Family::V4);
-    let leader = MockPeer::new(&fabric, 0);
-    let named = [CAP_BPF, CAP_NET_ADMIN, CAP_PERFMON];
-    for (_, hook, tc) in attachments() {
-        let adjust = |c: &mut EndpointConfig| (c.backend, c.hook, c.tc) = (Backend::Ebpf, hook, tc);
-        let mut follower = open_with(&fabric, &named, adjust, |opened| opened.unwrap());
-        follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
-        leader.prepare_ops(follower.local_addr(), [1]);
-        assert_eq!(leader.acks_up_to(1), [1], "{hook:?} {tc:?}");
-    }
-}
-
 /// Even a replica started by root has dropped CAP_NET_BIND_SERVICE by the time it binds.
 #[test]
 fn low_port_error_names_capability() {
-    if !isolated() || !privileged("low_port_error_names_capability") {
-        return;
-    }
+    require!(isolated, root);
     let fabric = fabric(2, Family::V4);
     let low = |c: &mut EndpointConfig| c.members.iter_mut().for_each(|member| member.set_port(700));
     let text = open_with(&fabric, &[CAP_BPF, CAP_NET_ADMIN, CAP_PERFMON], low, |opened| {
@@ -185,7 +162,7 @@ fn child_that_drops_all() {
     (config.log_slots, config.quorum_window) = (64, 64);
     (config.backend, config.hook, config.tc) = (Backend::Ebpf, hook, tc);
     let mut follower = Endpoint::open(config).unwrap();
-    assert!(in_all_threads("CapPrm").len() >= 3, "this one, the harness and the one that follows next hops");
+    assert!(in_all_threads("CapPrm").len() >= 3, "the test, harness and next-hop threads");
     privileges::drop_all().unwrap();
     for set in ["CapEff", "CapPrm", "CapInh", "CapAmb"] {
         assert!(in_all_threads(set).iter().all(|set| set == "0000000000000000"), "{set}");
@@ -194,14 +171,13 @@ fn child_that_drops_all() {
     assert!(in_all_threads("Uid").iter().all(|uid| *uid == NOBODY.to_string()));
     // Dropping twice is allowed, and attaching is now refused.
     privileges::drop_all().unwrap();
-    assert!(electrode::attach_pass_stub("eth0").is_err(), "something may still be attached");
+    assert!(electrode::attach_pass_stub("eth0").is_err(), "attaching is still permitted");
 
     let (to, mut seen) = (follower.local_addr(), Recorder::default());
     let mut rounds = |follower: &mut Endpoint, view: u64| {
         let tail = follower.last_op();
         follower.gate().follow(View(view), ReplicaId(0), tail).unwrap();
-        let prepare =
-            |op| crate::common::mock_peer::Prepare { view, ..crate::common::mock_peer::Prepare::op(op) };
+        let prepare = |op| Prepare { view, ..Prepare::op(op) };
         leader.prepare(to, &prepare(tail.0 + 1));
         assert_eq!(leader.acks_up_to(tail.0 + 1).last(), Some(&(tail.0 + 1)));
         // A gap makes user space append to the log.
@@ -231,12 +207,11 @@ fn child_that_drops_all() {
     std::io::stdin().read_line(&mut String::new()).unwrap();
 }
 
-/// Covers appending, draining, freezing, reopening, reading counters and closing.
+/// The documented capabilities suffice for opening. The rest of the test has none.
+/// It covers appending, draining, freezing, reopening, reading counters and closing.
 #[test]
 fn open_endpoint_needs_no_privileges() {
-    if !isolated() || !privileged("open_endpoint_needs_no_privileges") {
-        return;
-    }
+    require!(isolated, root);
     for (attachment, ..) in attachments() {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(electrode_testkit::only("privileges::child_that_drops_all"))

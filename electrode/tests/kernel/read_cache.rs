@@ -6,7 +6,6 @@ use std::time::Duration;
 use crate::common::group::{Recorder, open};
 use crate::common::hosts::{fabric, pass_stubs};
 use crate::common::mock_peer::{receive, socket};
-use crate::common::{has_tcx, privileged};
 use electrode::Endpoint;
 use electrode::abi::Verdict;
 use electrode::config::{Backend, Hook};
@@ -124,9 +123,7 @@ fn check_cache_hits(hook: Hook, family: Family) {
 
 #[test]
 fn repeated_queries_hit_the_cache() {
-    if !privileged("questions_are_answered_again") || !has_tcx("questions_are_answered_again") {
-        return;
-    }
+    require!(root, tcx);
     for hook in [Hook::Tc, Hook::Xdp, Hook::XdpGeneric] {
         for family in [Family::V4, Family::V6] {
             check_cache_hits(hook, family);
@@ -136,9 +133,7 @@ fn repeated_queries_hit_the_cache() {
 
 #[test]
 fn stale_entries_are_not_served() {
-    if !privileged("stale_entries_are_not_served") || !has_tcx("stale_entries_are_not_served") {
-        return;
-    }
+    require!(root, tcx);
     let fabric = fabric(3, Family::V4);
     let mut pair = Pair::new(&fabric, Hook::Tc);
     let query = query_message(1, b"a question");
@@ -186,9 +181,7 @@ fn stale_entries_are_not_served() {
 /// The cache must not serve a client that a firewall would block.
 #[test]
 fn unknown_client_misses_the_cache() {
-    if !privileged("strangers_ask_the_process") || !has_tcx("strangers_ask_the_process") {
-        return;
-    }
+    require!(root, tcx);
     let fabric = fabric(3, Family::V4);
     let mut pair = Pair::new(&fabric, Hook::Tc);
     let query = query_message(1, b"a question");

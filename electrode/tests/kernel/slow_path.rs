@@ -3,27 +3,14 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::group::{Entry, Recorder, group, open, round};
+use crate::common::group::{Entry, Recorder, group, pair, round};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
-use crate::common::mock_peer::{MockPeer, Prepare, payload_of};
-use crate::common::privileged;
+use crate::common::mock_peer::{Prepare, payload_of};
 use electrode::abi::Verdict;
-use electrode::config::{Backend, EndpointConfig, TcMechanism, UdpSend};
-use electrode::fabric::{Fabric, Family};
-use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::config::{Backend, TcMechanism, UdpSend};
+use electrode::fabric::Family;
+use electrode::types::{ReplicaId, ReplicaSet};
 use electrode::{Endpoint, Round};
-
-/// Returns a mock leader and a follower with an open gate.
-fn pair(adjust: &dyn Fn(&mut EndpointConfig)) -> (Fabric, MockPeer, Endpoint) {
-    let fabric = fabric(2, Family::V4);
-    let leader = MockPeer::new(&fabric, 0);
-    let mut follower = open(&fabric, 2, 1, &|c: &mut EndpointConfig| {
-        c.backend = Backend::Ebpf;
-        adjust(c);
-    });
-    follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
-    (fabric, leader, follower)
-}
 
 fn await_verdict(endpoint: &Endpoint, verdict: Verdict, count: u64) {
     wait_until(verdict.name(), || endpoint.stats().unwrap().kernel(verdict) >= count);
@@ -37,9 +24,7 @@ fn assert_log(seen: &Recorder, ops: u64) {
 
 #[test]
 fn gap_is_reported_and_filled() {
-    if !privileged("gap_is_reported_and_filled") {
-        return;
-    }
+    require!(root);
     for backend in [Backend::Ebpf, Backend::Udp(UdpSend::Mmsg)] {
         let (_fabric, leader, mut follower) = pair(&|c| c.backend = backend);
         let (to, mut seen) = (follower.local_addr(), Recorder::default());
@@ -55,7 +40,7 @@ fn gap_is_reported_and_filled() {
         assert_eq!(seen.log.len(), 2);
         // The missing op releases the buffered ones.
         leader.prepare_ops(to, [3]);
-        seen.until(&mut follower, "all of them", |s| s.log.len() == 6);
+        seen.until(&mut follower, "all ops", |s| s.log.len() == 6);
         assert_eq!(leader.acks_up_to(6).last(), Some(&6));
         assert_log(&seen, 6);
         // The kernel appends again, without a poll.
@@ -73,43 +58,30 @@ fn gap_is_reported_and_filled() {
     }
 }
 
-/// A deterministic pseudo-random generator.
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, n: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % n
-    }
-}
-
 /// Drops a third of the packets, duplicates some and shuffles the rest. The leader retransmits unacknowledged ops.
 #[test]
 fn loss_duplication_and_reordering_lose_nothing() {
-    if !privileged("loss_duplication_and_reordering_lose_nothing") {
-        return;
-    }
+    require!(root);
     const OPS: u64 = 400;
     for seed in 1..=8 {
         let (_fabric, leader, mut follower) = pair(&|c| c.log_slots = 32);
-        let (to, mut seen, mut random) = (follower.local_addr(), Recorder::default(), Random(seed));
+        let (to, mut seen, mut random) =
+            (follower.local_addr(), Recorder::default(), fastrand::Rng::with_seed(seed));
         let started = Instant::now();
         let mut acked = 0;
         while acked < OPS {
             assert!(started.elapsed() < DEADLINE, "seed {seed}: {acked} acked, {} logged", seen.log.len());
             let mut packets: Vec<u64> = (acked + 1..=(acked + 24).min(OPS))
-                .flat_map(|op| vec![op; [0, 1, 1, 1, 2, 0][random.below(6) as usize]])
+                .flat_map(|op| vec![op; [0, 1, 1, 1, 2, 0][random.usize(..6)]])
                 .collect();
-            for i in (1..packets.len()).rev() {
-                packets.swap(i, random.below(i as u64 + 1) as usize);
-            }
+            random.shuffle(&mut packets);
             for op in packets {
                 leader.prepare_ops(to, [op]);
-                if random.below(8) == 0 {
+                if random.u8(..8) == 0 {
                     seen.poll(&mut follower);
                 }
             }
-            if random.below(3) == 0 {
+            if random.u8(..3) == 0 {
                 seen.poll(&mut follower);
             }
             let acked_before = acked;
@@ -132,9 +104,7 @@ fn loss_duplication_and_reordering_lose_nothing() {
 
 #[test]
 fn full_log_overflows_to_user_space() {
-    if !privileged("full_log_overflows_to_user_space") {
-        return;
-    }
+    require!(root);
     const SLOTS: u64 = 16;
     let (_fabric, leader, mut follower) = pair(&|c| c.log_slots = SLOTS as u32);
     let (to, mut seen) = (follower.local_addr(), Recorder::default());
@@ -144,7 +114,7 @@ fn full_log_overflows_to_user_space() {
         // Without a poll, the acks stop at the first op that finds no slot.
         await_verdict(&follower, Verdict::PassLogFull, iteration + 1);
         assert_eq!(leader.acks_so_far(), (base + 1..=base + SLOTS).collect::<Vec<_>>());
-        seen.until(&mut follower, "all of them", |s| s.log.len() as u64 == base + 50);
+        seen.until(&mut follower, "all ops", |s| s.log.len() as u64 == base + 50);
         assert_eq!(leader.acks_up_to(base + 50).last(), Some(&(base + 50)));
         assert_log(&seen, base + 50);
     }
@@ -154,9 +124,7 @@ fn full_log_overflows_to_user_space() {
 
 #[test]
 fn oversized_batch_is_logged_by_user_space() {
-    if !privileged("oversized_batch_is_logged_by_user_space") {
-        return;
-    }
+    require!(root);
     let (_fabric, leader, mut follower) = pair(&|c| c.payload_bytes_max = Some(64));
     let (to, mut seen) = (follower.local_addr(), Recorder::default());
     let sizes = [64, 65, 1, 1392, 1392, 64, 63];
@@ -174,9 +142,7 @@ fn oversized_batch_is_logged_by_user_space() {
 /// The ack of a duplicate names that duplicate's op, whether the kernel or user space logged it (F8).
 #[test]
 fn duplicates_are_acknowledged_again() {
-    if !privileged("duplicates_are_acknowledged_again") {
-        return;
-    }
+    require!(root);
     let (_fabric, leader, mut follower) = pair(&|c| c.log_slots = 4);
     let (to, mut seen) = (follower.local_addr(), Recorder::default());
     leader.prepare_ops(to, 1..=4);
@@ -189,7 +155,7 @@ fn duplicates_are_acknowledged_again() {
     // These ops overflow the kernel log, so user space logs the last ones.
     leader.prepare_ops(to, 5..=10);
     await_verdict(&follower, Verdict::PassLogFull, 1);
-    seen.until(&mut follower, "user space's turn", |s| s.log.len() == 10);
+    seen.until(&mut follower, "the overflow", |s| s.log.len() == 10);
     leader.acks_up_to(10);
     leader.acks_so_far();
     let repeated = follower.stats().unwrap().kernel(Verdict::TxAckRepeated);
@@ -198,7 +164,6 @@ fn duplicates_are_acknowledged_again() {
     assert_eq!(follower.stats().unwrap().kernel(Verdict::TxAckRepeated), repeated + 2);
     // Batches are never split (L6), so a partial overlap cannot be a retransmission.
     leader.prepare(to, &Prepare { first: 10, last: 11, ..Prepare::op(10) });
-    seen.until(&mut follower, "nothing", |_| true);
     await_verdict(&follower, Verdict::PassOverlap, 1);
     seen.poll(&mut follower);
     assert_eq!(leader.acks_so_far(), [0u64; 0]);
@@ -209,9 +174,7 @@ fn duplicates_are_acknowledged_again() {
 /// Programs that can outlive their process stop when it does not renew the gate lease (F2).
 #[test]
 fn gate_lease_expires_without_polling() {
-    if !privileged("gate_lease_expires_without_polling") {
-        return;
-    }
+    require!(root);
     for (tc, leased) in [(TcMechanism::Clsact, true), (TcMechanism::Tcx, false)] {
         let (_fabric, leader, mut follower) = pair(&|c| c.tc = tc);
         let (to, mut seen) = (follower.local_addr(), Recorder::default());
@@ -227,7 +190,7 @@ fn gate_lease_expires_without_polling() {
         assert_eq!(acks, [0u64; 0], "neither new ones nor duplicates");
         assert_eq!(follower.stats().unwrap().kernel(Verdict::PassLease), 3);
         // The Prepares that arrived meanwhile are waiting in the socket.
-        seen.until(&mut follower, "what came meanwhile", |s| s.log.len() == 3);
+        seen.until(&mut follower, "the queued ops", |s| s.log.len() == 3);
         assert_eq!(leader.acks_up_to(3).last(), Some(&3));
         leader.prepare_ops(to, [4]);
         assert_eq!(leader.acks_up_to(4), [4]);
@@ -240,16 +203,11 @@ fn gate_lease_expires_without_polling() {
 /// One follower does not poll. The quorum does not wait for it, and it catches up afterwards.
 #[test]
 fn starved_follower_catches_up() {
-    if !privileged("starved_follower_catches_up") {
-        return;
-    }
+    require!(root);
     const N: usize = 3;
     const OPS: u64 = 3000;
     let fabric = fabric(N, Family::V4);
-    let mut endpoints = group(&fabric, N, |c| {
-        c.backend = Backend::Ebpf;
-        c.log_slots = 64;
-    });
+    let mut endpoints = group(&fabric, N, |c| (c.backend, c.log_slots) = (Backend::Ebpf, 64));
     let [leader, busy, starved] = &mut endpoints[..] else { unreachable!() };
     let mut seen: [Recorder; N] = Default::default();
     let payload = |op: u64| vec![op as u8; 700];
@@ -287,42 +245,4 @@ fn starved_follower_catches_up() {
         assert!((1..).zip(&seen.log).all(|(op, e)| (e.first, &e.payload) == (op, &payload(op))));
     }
     assert_eq!(seen[0].quorums, (1..=OPS).collect::<Vec<_>>());
-}
-
-/// One follower has a full log and the other a gap.
-#[test]
-fn quorum_completes_after_repair() {
-    if !privileged("quorum_completes_after_repair") {
-        return;
-    }
-    const N: usize = 3;
-    let fabric = fabric(N, Family::V4);
-    let mut endpoints = group(&fabric, N, |c| {
-        c.backend = Backend::Ebpf;
-        c.log_slots = if c.me == ReplicaId(1) { 4 } else { 256 };
-    });
-    let [leader, full, gapped] = &mut endpoints[..] else { unreachable!() };
-    let mut seen: [Recorder; N] = Default::default();
-    let both = ReplicaSet::from_mask(0b110);
-    for op in 1..=10u64 {
-        // Member 2 misses op 5.
-        let targets = if op == 5 { both.without(ReplicaId(2)) } else { both };
-        leader.elec_broadcast(&Round { targets, ..round(N, op, 0, 2) }, &payload_of(op)).unwrap();
-        leader.flush().unwrap();
-    }
-    await_verdict(full, Verdict::PassLogFull, 1);
-    await_verdict(gapped, Verdict::PassGap, 5);
-    wait_until("the kernel's acks", || {
-        (leader.acked(ReplicaId(1)), leader.acked(ReplicaId(2))) == (OpNumber(4), OpNumber(4))
-    });
-    seen[0].until(leader, "what both hold", |s| s.quorums.len() == 4);
-    seen[2].until(gapped, "the gap", |s| s.gaps == [(4, 5)]);
-    let again = Round { targets: ReplicaSet::EMPTY.with(ReplicaId(2)), ..round(N, 5, 0, 2) };
-    leader.resend(&again, again.targets, &payload_of(5)).unwrap();
-    leader.flush().unwrap();
-    seen[2].until(gapped, "the rest", |s| s.log.len() == 10);
-    seen[1].until(full, "the rest", |s| s.log.len() == 10);
-    seen[0].until(leader, "all quorums", |s| s.quorums == (1..=10).collect::<Vec<_>>());
-    assert_log(&seen[1], 10);
-    assert_log(&seen[2], 10);
 }

@@ -5,7 +5,6 @@
 
 use crate::common::group::{Recorder, open, round};
 use crate::common::hosts::{DEADLINE, fabric};
-use crate::common::privileged;
 use electrode::Endpoint;
 use electrode::config::{Backend, UdpSend};
 use electrode::fabric::{Fabric, Family};
@@ -70,9 +69,7 @@ impl Raft {
 
 #[test]
 fn following_with_stale_suffix_is_unsafe() {
-    if !privileged("following_with_stale_suffix_is_unsafe") {
-        return;
-    }
+    require!(root);
     for backend in BACKENDS {
         let mut raft = Raft::new(backend);
         raft.open_gate();
@@ -83,9 +80,7 @@ fn following_with_stale_suffix_is_unsafe() {
 
 #[test]
 fn following_after_log_repair_is_safe() {
-    if !privileged("following_after_log_repair_is_safe") {
-        return;
-    }
+    require!(root);
     for backend in BACKENDS {
         let mut raft = Raft::new(backend);
         raft.exchange();

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
-use crate::common::privileged;
 use electrode::privileges;
 
 const NONE: &str = "0000000000000000";
@@ -63,9 +62,7 @@ fn child_with_thread_churn() {
 
 #[test]
 fn threads_that_start_meanwhile_are_not_missed() {
-    if !privileged("threads_that_start_meanwhile_are_not_missed") {
-        return;
-    }
+    require!(root);
     for process in 0..PROCESSES {
         let output = Command::new(std::env::current_exe().unwrap())
             .args(electrode_testkit::only("thread_churn::child_with_thread_churn"))

@@ -4,16 +4,13 @@ use std::time::Instant;
 
 use crate::common::group::{PORT, commit_together, group, keys};
 use crate::common::hosts::{DEADLINE, fabric};
-use crate::common::privileged;
 use electrode::abi::Verdict;
 use electrode::config::{Backend, UdpSend};
 use electrode::fabric::Family;
 
 #[test]
 fn both_threads_send_and_nothing_is_lost_or_doubled() {
-    if !privileged("both_threads_send_and_nothing_is_lost_or_doubled") {
-        return;
-    }
+    require!(root);
     for (members, backend, has_keys, gso) in [
         (3, Backend::Ebpf, false, false),
         (4, Backend::Ebpf, true, true),

@@ -9,7 +9,6 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::process::Command;
 
-use crate::common::privileged;
 use electrode_bpf::ElectrodeSkelBuilder;
 use electrode_bpf::types::{elec_params, elec_slot_hdr};
 use libbpf_rs::skel::{OpenSkel, SkelBuilder};
@@ -103,9 +102,7 @@ fn clang() -> Option<String> {
 
 #[test]
 fn verification_cost_is_within_baseline() {
-    if !privileged("verification_cost_is_within_baseline") {
-        return;
-    }
+    require!(root);
     let mut worst = BTreeMap::new();
     variants().into_iter().for_each(|params| load(params, &mut worst));
     // Not `println`: `scripts/kernels` reads it from a test that passes.
@@ -133,9 +130,7 @@ fn verification_cost_is_within_baseline() {
 /// With keys, the verifier walks two loops once per word of the payload.
 #[test]
 fn jumbo_frame_variants_stay_below_kernel_limit() {
-    if !privileged("jumbo_frame_variants_stay_below_kernel_limit") {
-        return;
-    }
+    require!(root);
     let mut worst = BTreeMap::new();
     let is_expensive =
         |params: &elec_params| params.members == 2 && params.cache_slots > 0 && params.log_only == 0;

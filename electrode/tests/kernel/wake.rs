@@ -2,23 +2,19 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::group::{Recorder, open, round};
+use crate::common::group::{Recorder, open, pair, round};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::{MockPeer, Prepare};
-use crate::common::privileged;
 use electrode::Endpoint;
 use electrode::abi::{Header, Verdict};
-use electrode::config::{Backend, EndpointConfig};
+use electrode::config::Backend;
 use electrode::endpoint::WakePolicy;
 use electrode::fabric::{Fabric, Family};
-use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::types::{Epoch, OpNumber, ReplicaSet, View};
 use zerocopy::IntoBytes;
 
-fn pair() -> (Fabric, MockPeer, Endpoint) {
-    let fabric = fabric(2, Family::V4);
-    let leader = MockPeer::new(&fabric, 0);
-    let mut follower = open(&fabric, 2, 1, &|c: &mut EndpointConfig| c.backend = Backend::Ebpf);
-    follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
+fn resolved_pair() -> (Fabric, MockPeer, Endpoint) {
+    let (fabric, leader, mut follower) = pair(&|_| {});
     // Completes neighbour resolution before the test starts.
     leader.prepare_ops(follower.local_addr(), [1]);
     assert_eq!(leader.acks_up_to(1), [1]);
@@ -46,10 +42,8 @@ fn commit(leader: &MockPeer, to: std::net::SocketAddr, op: u64) {
 
 #[test]
 fn eager_follower_wakes_for_op_and_commit() {
-    if !privileged("eager_follower_wakes_for_op_and_commit") {
-        return;
-    }
-    let (_fabric, leader, mut follower) = pair();
+    require!(root);
+    let (_fabric, leader, mut follower) = resolved_pair();
     let (to, mut seen) = (follower.local_addr(), Recorder::default());
     for op in 2..=5u64 {
         woken_by(&mut follower, WakePolicy::Eager, || leader.prepare_ops(to, [op]));
@@ -67,10 +61,8 @@ fn eager_follower_wakes_for_op_and_commit() {
 
 #[test]
 fn batching_follower_sleeps_until_batch_is_full() {
-    if !privileged("batching_follower_sleeps_until_batch_is_full") {
-        return;
-    }
-    let (_fabric, leader, mut follower) = pair();
+    require!(root);
+    let (_fabric, leader, mut follower) = resolved_pair();
     let (to, mut seen) = (follower.local_addr(), Recorder::default());
     woken_by(&mut follower, WakePolicy::Batch(10), || leader.prepare_ops(to, 2..=20));
     // The doorbell rings at most once for all of them.
@@ -104,10 +96,8 @@ fn batching_follower_sleeps_until_batch_is_full() {
 
 #[test]
 fn wait_returns_at_once_if_events_are_pending() {
-    if !privileged("wait_returns_at_once_if_events_are_pending") {
-        return;
-    }
-    let (_fabric, leader, mut follower) = pair();
+    require!(root);
+    let (_fabric, leader, mut follower) = resolved_pair();
     let to = follower.local_addr();
     leader.prepare_ops(to, [2]);
     assert_eq!(leader.acks_up_to(2), [2]);
@@ -125,12 +115,10 @@ fn wait_returns_at_once_if_events_are_pending() {
 /// L3: of all acks only the one that completes the round wakes the leader.
 #[test]
 fn leader_wakes_for_quorum_ack() {
-    if !privileged("leader_wakes_for_quorum_ack") {
-        return;
-    }
+    require!(root);
     const N: usize = 5;
     let fabric = fabric(N, Family::V4);
-    let mut leader = open(&fabric, N, 0, &|c: &mut EndpointConfig| c.backend = Backend::Ebpf);
+    let mut leader = open(&fabric, N, 0, &|c| c.backend = Backend::Ebpf);
     let epoch = leader.gate().lead(View(0), OpNumber(0)).unwrap();
     let followers: Vec<_> = (1..N).map(|i| MockPeer::new(&fabric, i)).collect();
     let to = leader.local_addr();

@@ -4,31 +4,27 @@ use std::time::Instant;
 
 use super::target::{N, RX_PATHS, keyed_peer};
 use crate::common::attacker::keys;
-use crate::common::group::{Recorder, open};
+use crate::common::group::{Recorder, open_follower};
 use crate::common::hosts::{DEADLINE, fabric};
 use crate::common::mock_peer::QUIET;
-use crate::common::privileged;
 
 use electrode::abi::Verdict;
-use electrode::config::{Acks, EndpointConfig};
+use electrode::config::Acks;
 use electrode::fabric::Family;
-use electrode::types::{OpNumber, ReplicaId, View};
+use electrode::types::{OpNumber, ReplicaId};
 
 #[test]
 fn every_ack_has_a_tag_for_its_leader() {
-    if !privileged("every_ack_has_a_tag_for_its_leader") {
-        return;
-    }
+    require!(root);
     for path in RX_PATHS {
         for acks in [Acks::OnReceipt, Acks::ByCaller] {
             let fabric = fabric(N, Family::V4);
             let _stubs = path.stubs(&fabric);
             let leader = keyed_peer(&fabric, 0);
-            let mut follower = open(&fabric, N, 1, &|c: &mut EndpointConfig| {
+            let mut follower = open_follower(&fabric, N, &|c| {
                 path.configure(c, &keys(2));
                 c.acks = acks;
             });
-            follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
             let (to, mut seen) = (follower.local_addr(), Recorder::default());
             // New ops, a duplicate, out-of-order ops for the slow path, and the op that closes the gap.
             for (sent, tail) in [(&[1, 2][..], 2), (&[2], 2), (&[5, 4], 2), (&[3], 5)] {

@@ -8,10 +8,9 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::{Endpoint, Error, pinned_log};
 
 use crate::common::capture::{Capture, Tap};
-use crate::common::group::{Recorder, commit_together, group, open, round};
+use crate::common::group::{Recorder, commit_together, group, open, open_follower, round};
 use crate::common::hosts::fabric;
 use crate::common::mock_peer::{MockPeer, Prepare};
-use crate::common::privileged;
 
 /// Key 1 only authenticates.
 fn key(id: u32) -> Key {
@@ -25,9 +24,7 @@ fn with(backend: Backend, id: u32) -> impl Fn(&mut EndpointConfig) {
 
 #[test]
 fn no_plaintext_on_the_wire() {
-    if !privileged("no_plaintext_on_the_wire") {
-        return;
-    }
+    require!(root);
     for (backend, id) in
         [(Backend::Ebpf, 2), (Backend::Udp(UdpSend::Mmsg), 2), (Backend::Udp(UdpSend::Mmsg), 1)]
     {
@@ -82,9 +79,7 @@ fn payloads(seen: &Recorder) -> Vec<&[u8]> {
 
 #[test]
 fn acknowledged_ops_are_delivered_after_their_key_is_dropped() {
-    if !privileged("acknowledged_ops_are_delivered_after_their_key_is_dropped") {
-        return;
-    }
+    require!(root);
     let (fabric, mut seen) = (fabric(2, Family::V4), Recorder::default());
     let mut follower = follower_with_undrained_ops(&fabric, None);
     follower.set_keys(&Keys::new(key(1))).unwrap();
@@ -94,9 +89,7 @@ fn acknowledged_ops_are_delivered_after_their_key_is_dropped() {
 
 #[test]
 fn pinned_log_is_decrypted_or_reported_incomplete() {
-    if !privileged("pinned_log_is_decrypted_or_reported_incomplete") {
-        return;
-    }
+    require!(root);
     for (last_key, readable) in [(2, 2), (4, 1)] {
         let (fabric, logs, mut seen) = (fabric(2, Family::V4), BpfFs::new().unwrap(), Recorder::default());
         follower_with_undrained_ops(&fabric, Some(&logs)).set_keys(&Keys::new(key(last_key))).unwrap();
@@ -110,13 +103,10 @@ fn pinned_log_is_decrypted_or_reported_incomplete() {
 
 #[test]
 fn undecryptable_op_prevents_voting() {
-    if !privileged("undecryptable_op_prevents_voting") {
-        return;
-    }
+    require!(root);
     let fabric = fabric(2, Family::V4);
     let leader = MockPeer::new(&fabric, 0).with_keys(&Keys::new(key(2)));
-    let mut follower = open(&fabric, 2, 1, &with(Backend::Ebpf, 2));
-    follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
+    let mut follower = open_follower(&fabric, 2, &with(Backend::Ebpf, 2));
     leader.prepare(follower.local_addr(), &Prepare { leader_epoch: 0x8001, ..Prepare::op(1) });
     assert_eq!(leader.acks_up_to(1), [1]);
     for _ in 0..2 {

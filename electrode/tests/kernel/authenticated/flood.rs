@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::target::{N, RX_PATHS, forger};
+use crate::common::StopOnDrop;
 use crate::common::attacker::{Attacker, keys};
-use crate::common::group::{Recorder, group, round};
+use crate::common::group::{Recorder, count, group, poll_all, refused, round};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::Prepare;
-use crate::common::privileged;
 
 use electrode::abi::Verdict;
 use electrode::fabric::Family;
@@ -16,9 +16,7 @@ use electrode::fabric::Family;
 /// Rounds keep completing, and no forged op reaches a log.
 #[test]
 fn commits_continue_during_flood() {
-    if !privileged("commits_continue_during_flood") {
-        return;
-    }
+    require!(root);
     const ROUNDS: u64 = 150;
     /// Forged datagrams per genuine one.
     const FLOOD_RATIO: u64 = 20;
@@ -40,7 +38,7 @@ fn commits_continue_during_flood() {
                 frames.push(attacker.spoof(member, 0, &ack));
             }
         }
-        let mut seen: Vec<_> = (0..N).map(|_| Recorder::default()).collect();
+        let mut seen = vec![Recorder::default(); N];
         std::thread::scope(|s| {
             s.spawn(|| {
                 while !stop.load(Ordering::Relaxed) {
@@ -50,32 +48,27 @@ fn commits_continue_during_flood() {
                     }
                 }
             });
-            let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-                for op in 1..=ROUNDS {
-                    // A round has one Prepare and one ack per follower.
-                    wait_until("the flood", || {
-                        sent.load(Ordering::Relaxed) >= op * FLOOD_RATIO * 2 * (N as u64 - 1)
-                    });
-                    let round = round(N, op, op - 1, N as u32 - 1);
-                    let payload = op.to_le_bytes();
-                    endpoints[0].elec_broadcast(&round, &payload).unwrap();
-                    endpoints[0].flush().unwrap();
-                    let (started, mut last_sent) = (Instant::now(), Instant::now());
-                    while seen[0].quorums.last() != Some(&op) {
-                        assert!(started.elapsed() < DEADLINE, "round {op}: {:?}", endpoints[0].stats());
-                        for (endpoint, seen) in endpoints.iter_mut().zip(&mut seen) {
-                            seen.poll(endpoint);
-                        }
-                        // The flood can cause packet loss.
-                        if last_sent.elapsed() > Duration::from_millis(20) {
-                            endpoints[0].resend(&round, round.targets, &payload).unwrap();
-                            last_sent = Instant::now();
-                        }
+            let _stop = StopOnDrop(&stop);
+            for op in 1..=ROUNDS {
+                // A round has one Prepare and one ack per follower.
+                wait_until("the flood", || {
+                    sent.load(Ordering::Relaxed) >= op * FLOOD_RATIO * 2 * (N as u64 - 1)
+                });
+                let round = round(N, op, op - 1, N as u32 - 1);
+                let payload = op.to_le_bytes();
+                endpoints[0].elec_broadcast(&round, &payload).unwrap();
+                endpoints[0].flush().unwrap();
+                let (started, mut last_sent) = (Instant::now(), Instant::now());
+                while seen[0].quorums.last() != Some(&op) {
+                    assert!(started.elapsed() < DEADLINE, "round {op}: {:?}", endpoints[0].stats());
+                    poll_all(&mut endpoints, &mut seen);
+                    // The flood can cause packet loss.
+                    if last_sent.elapsed() > Duration::from_millis(20) {
+                        endpoints[0].resend(&round, round.targets, &payload).unwrap();
+                        last_sent = Instant::now();
                     }
                 }
-            }));
-            stop.store(true, Ordering::Relaxed);
-            done.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            }
         });
         assert_eq!(seen[0].quorums, (1..=ROUNDS).collect::<Vec<_>>(), "{path:?}");
         for (endpoint, seen) in endpoints.iter_mut().zip(&mut seen).skip(1) {
@@ -85,10 +78,7 @@ fn commits_continue_during_flood() {
             assert!(seen.commit < ROUNDS, "{path:?}: a forged commit number");
         }
         for endpoint in &endpoints {
-            let stats = endpoint.stats().unwrap();
-            let refused: u64 =
-                stats.refused.iter().filter(|(v, _)| *v == Verdict::DropTag).map(|(_, n)| n).sum();
-            let refused = refused + stats.kernel(Verdict::DropTag);
+            let refused = count(endpoint, Verdict::DropTag) + refused(endpoint, Verdict::DropTag);
             let genuine = 3 * ROUNDS;
             assert!(
                 refused > genuine,

@@ -5,16 +5,13 @@ use crate::common::attacker::{Attacker, forgeries, keys, mutations, with_other_s
 use crate::common::capture::{Capture, Tap};
 use crate::common::hosts::DEADLINE;
 use crate::common::mock_peer::Prepare;
-use crate::common::privileged;
 
 use electrode::abi::Verdict;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
 #[test]
 fn follower_rejects_forgeries_and_replays() {
-    if !privileged("follower_rejects_forgeries_and_replays") {
-        return;
-    }
+    require!(root);
     for_each_path(|fabric, path| {
         let (leader, attacker) = (keyed_peer(fabric, 0), Attacker::new(fabric, N));
         let mut target = Target::new(fabric, path, 1);
@@ -70,7 +67,7 @@ fn follower_rejects_forgeries_and_replays() {
         // Genuine packets are still accepted, and get valid acks.
         leader.socket.send_to(&next, to).unwrap();
         target.until("the next op", |t| t.seen.log.len() == 4);
-        let ack = leader.next_ack(DEADLINE).expect("an ack, made here or by the kernel");
+        let ack = leader.next_ack(DEADLINE).expect("an ack");
         assert_eq!((ack.last().0, keys(2).admit(ReplicaId(0), &ack, &[])), (4, Ok(())));
         leader.socket.send_to(&next_commit, to).unwrap();
         target.until("the genuine packets", |t| (t.seen.log.len(), t.seen.commit) == (4, 3));

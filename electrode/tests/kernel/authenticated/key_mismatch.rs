@@ -4,24 +4,20 @@ use super::target::{N, RX_PATHS};
 use crate::common::attacker::keys;
 use crate::common::group::{Recorder, open};
 use crate::common::hosts::fabric;
-use crate::common::privileged;
 
-use electrode::config::EndpointConfig;
 use electrode::fabric::Family;
 use electrode::types::ReplicaId;
 
 #[test]
 fn both_sides_report_missing_key() {
-    if !privileged("both_sides_report_missing_key") {
-        return;
-    }
+    require!(root);
     for id in [2, 3] {
         for (path, keyed) in RX_PATHS.into_iter().flat_map(|path| [(path, 0), (path, 1)]) {
             let fabric = fabric(N, Family::V4);
             let _stubs = path.stubs(&fabric);
             let mut endpoints: Vec<_> = (0..2)
                 .map(|i| {
-                    open(&fabric, N, i, &|c: &mut EndpointConfig| {
+                    open(&fabric, N, i, &|c| {
                         path.configure(c, &keys(id));
                         c.keys = c.keys.take().filter(|_| i == keyed);
                     })

@@ -2,18 +2,15 @@
 
 use super::target::{N, Target, for_each_path, forger, keyed_peer};
 use crate::common::attacker::{Attacker, forgeries, with_other_slot};
-use crate::common::group::round;
+use crate::common::group::{refused, round};
 use crate::common::mock_peer::Prepare;
-use crate::common::privileged;
 
 use electrode::abi::Verdict;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 #[test]
 fn leader_rejects_forged_and_replayed_acks() {
-    if !privileged("leader_rejects_forged_and_replayed_acks") {
-        return;
-    }
+    require!(root);
     for_each_path(|fabric, path| {
         let [peer1, peer2] = [1, 2].map(|i| keyed_peer(fabric, i));
         let attacker = Attacker::new(fabric, N);
@@ -39,13 +36,9 @@ fn leader_rejects_forged_and_replayed_acks() {
         // The leader's own Prepare, reflected back to it.
         let reflected = forger(fabric, 0, 2).datagram(&prepare);
         target.assert_no_effect("its own Prepare", |t| {
-            let refused = |t: &Target<'_>| {
-                let stats = t.endpoint.stats().unwrap();
-                stats.refused.iter().find(|(v, _)| *v == Verdict::DropSource).map_or(0, |(_, n)| *n)
-            };
-            let before = refused(t);
+            let before = refused(&t.endpoint, Verdict::DropSource);
             attacker.send_as(1, 0, &[reflected]);
-            t.until("the reflected Prepare", |t| refused(t) > before);
+            t.until("the reflected Prepare", |t| refused(&t.endpoint, Verdict::DropSource) > before);
         });
 
         peer2.socket.send_to(&second, to).unwrap();

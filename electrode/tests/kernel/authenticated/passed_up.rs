@@ -4,16 +4,12 @@ use std::time::Instant;
 
 use super::target::{N, RX_PATHS, RxPath, keyed_peer};
 use crate::common::attacker::{Attacker, forgeries, keys, with_other_slot};
-use crate::common::group::{Recorder, open};
+use crate::common::group::{Recorder, open_follower, refused};
 use crate::common::hosts::{DEADLINE, fabric, wait_until};
 use crate::common::mock_peer::Prepare;
-use crate::common::privileged;
 
-use electrode::Endpoint;
 use electrode::abi::Verdict;
-use electrode::config::EndpointConfig;
 use electrode::fabric::Family;
-use electrode::types::{OpNumber, ReplicaId, View};
 
 /// How the packets get past the program.
 #[derive(Copy, Clone, Debug)]
@@ -24,20 +20,14 @@ enum Bypass {
     Broadcast,
 }
 
-fn refused(endpoint: &Endpoint, verdict: Verdict) -> u64 {
-    let stats = endpoint.stats().unwrap();
-    stats.refused.iter().find(|(v, _)| *v == verdict).map_or(0, |(_, n)| *n)
-}
-
 fn passed_up(family: Family, path: RxPath, bypass: Bypass) {
     let fabric = fabric(N + 1, family);
     let _stubs = path.stubs(&fabric);
     let (leader, attacker) = (keyed_peer(&fabric, 0), Attacker::new(&fabric, N));
-    let mut follower = open(&fabric, N, 1, &|c: &mut EndpointConfig| {
+    let mut follower = open_follower(&fabric, N, &|c| {
         path.configure(c, &keys(2));
         c.offloads.fast_ack = matches!(bypass, Bypass::Broadcast);
     });
-    follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
     let send = |datagrams: &[Vec<u8>]| {
         let mut frames: Vec<_> = datagrams.iter().map(|d| attacker.spoof(0, 1, d)).collect();
         if matches!(bypass, Bypass::Broadcast) {
@@ -76,9 +66,7 @@ fn passed_up(family: Family, path: RxPath, bypass: Bypass) {
 
 #[test]
 fn user_space_rejects_forgeries_that_bypass_the_program() {
-    if !privileged("user_space_rejects_forgeries_that_bypass_the_program") {
-        return;
-    }
+    require!(root);
     for family in [Family::V4, Family::V6] {
         for path in RX_PATHS.into_iter().filter(|path| *path != RxPath::UserSpace) {
             passed_up(family, path, Bypass::OffloadOff);

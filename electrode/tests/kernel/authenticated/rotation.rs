@@ -1,13 +1,10 @@
 //! Key rotation under load.
 
-use std::time::Instant;
-
 use super::target::{N, for_each_path, forger};
 use crate::common::attacker::{Attacker, key, keys};
-use crate::common::group::{Recorder, group, round};
-use crate::common::hosts::DEADLINE;
+use crate::common::group::{Recorder, count, group, poll_all_until, refused, round};
+use crate::common::hosts::wait_until;
 use crate::common::mock_peer::Prepare;
-use crate::common::privileged;
 
 use electrode::Endpoint;
 use electrode::abi::Verdict;
@@ -16,12 +13,10 @@ use electrode::auth::Keys;
 /// Two keys overlap during the rotation, so no packet is rejected.
 #[test]
 fn keys_change_under_traffic() {
-    if !privileged("keys_change_under_traffic") {
-        return;
-    }
+    require!(root);
     for_each_path(|fabric, path| {
         let mut endpoints = group(fabric, N, |c| path.configure(c, &keys(1)));
-        let mut seen: Vec<_> = (0..N).map(|_| Recorder::default()).collect();
+        let mut seen = vec![Recorder::default(); N];
         let mut op = 0;
         let mut rounds = |endpoints: &mut [Endpoint], change: Option<(usize, &Keys)>| {
             // Rounds are in flight while the key changes.
@@ -33,13 +28,7 @@ fn keys_change_under_traffic() {
             if let Some((member, keys)) = change {
                 endpoints[member].set_keys(keys).unwrap();
             }
-            let started = Instant::now();
-            while seen[0].quorums.last() != Some(&op) {
-                assert!(started.elapsed() < DEADLINE, "{path:?}: {:?}", endpoints[0].stats());
-                for (endpoint, seen) in endpoints.iter_mut().zip(&mut seen) {
-                    seen.poll(endpoint);
-                }
-            }
+            poll_all_until(endpoints, &mut seen, &format!("{path:?}"), |s| s[0].quorums.last() == Some(&op));
         };
         rounds(&mut endpoints, None);
         for old in 1..=3 {
@@ -56,32 +45,18 @@ fn keys_change_under_traffic() {
         let ops = 5 * (1 + 3 * 3 * N as u64);
         assert_eq!(seen[0].quorums, (1..=ops).collect::<Vec<_>>(), "{path:?}");
         for endpoint in &endpoints {
-            let stats = endpoint.stats().unwrap();
-            let rejections =
-                [Verdict::DropTag, Verdict::DropKey, Verdict::DropTarget, Verdict::DropAckFailed];
-            let refused: u64 = stats
-                .kernel
-                .iter()
-                .chain(&stats.refused)
-                .filter(|(v, _)| rejections.contains(v))
-                .map(|(_, n)| n)
-                .sum();
-            assert_eq!(refused, 0, "{path:?}: {stats:?}");
+            for verdict in [Verdict::DropTag, Verdict::DropKey, Verdict::DropTarget, Verdict::DropAckFailed] {
+                assert_eq!(count(endpoint, verdict) + refused(endpoint, verdict), 0, "{path:?}: {verdict:?}");
+            }
         }
         // The first key is no longer accepted.
         let attacker = Attacker::new(fabric, N);
         let stale_sender = forger(fabric, 0, 1);
         let follower = &mut endpoints[1];
-        let count = |follower: &Endpoint| {
-            let stats = follower.stats().unwrap();
-            let all = stats.kernel.iter().chain(&stats.refused);
-            all.filter(|(v, _)| *v == Verdict::DropKey).map(|(_, n)| n).sum::<u64>()
-        };
         attacker.send_as(0, 1, &[stale_sender.datagram(&Prepare::op(ops + 1))]);
-        let started = Instant::now();
-        while count(follower) == 0 {
-            assert!(started.elapsed() < DEADLINE, "{path:?}");
+        wait_until("the rejection", || {
             seen[1].poll(follower);
-        }
+            count(follower, Verdict::DropKey) + refused(follower, Verdict::DropKey) > 0
+        });
     });
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::common::attacker::{Attacker, keys, mutations};
-use crate::common::group::{PORT, Recorder, open};
+use crate::common::group::{PORT, Recorder, count, open, refused};
 use crate::common::hosts::{DEADLINE, fabric, pass_stubs};
 use crate::common::map_snapshot::MapSnapshot;
 use crate::common::mock_peer::MockPeer;
@@ -78,7 +78,7 @@ pub struct Target<'f> {
 
 impl<'f> Target<'f> {
     pub fn new(fabric: &'f Fabric, path: RxPath, host: usize) -> Self {
-        let endpoint = open(fabric, N, host, &|c: &mut EndpointConfig| path.configure(c, &keys(2)));
+        let endpoint = open(fabric, N, host, &|c| path.configure(c, &keys(2)));
         let config_hash = auth::config_hash(0, true);
         let client = Origin { group: 1, config_hash, sender: None, incarnation: 1 };
         Self { fabric, path, endpoint, seen: Recorder::default(), host, client }
@@ -86,9 +86,8 @@ impl<'f> Target<'f> {
 
     /// Returns a verdict's count, from the program or from user space.
     pub fn count(&self, verdict: Verdict) -> u64 {
-        let stats = self.endpoint.stats().unwrap();
-        let refused = stats.refused.iter().find(|(v, _)| *v == verdict).map_or(0, |(_, n)| *n);
-        if self.path == RxPath::UserSpace { refused } else { stats.kernel(verdict) }
+        let counter = if self.path == RxPath::UserSpace { refused } else { count };
+        counter(&self.endpoint, verdict)
     }
 
     /// Returns the number of incoming packets with a verdict, excluding unrelated traffic such as ARP.

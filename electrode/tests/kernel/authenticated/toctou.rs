@@ -4,10 +4,10 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::target::{N, RX_PATHS, RxPath, Target, keyed_peer};
+use crate::common::StopOnDrop;
 use crate::common::hosts::{fabric, pin_to_cpu};
 use crate::common::mock_peer::Prepare;
 use crate::common::zerocopy::{self, Buffer};
-use crate::common::{StopOnDrop, privileged};
 
 use electrode::abi::{HEADER_BYTES, Verdict};
 use electrode::fabric::Family;
@@ -76,14 +76,12 @@ fn modify_in_flight(family: Family, path: RxPath) {
     target.until("the log", |t| t.seen.log.len() as u64 == op);
     let wrong = target.seen.log.iter().filter(|entry| entry.payload != genuine(entry.last).payload).count();
     println!("{path:?}, {family:?}: {op} ops logged, {contested} of packets that were being changed");
-    assert_eq!(wrong, 0, "{path:?}, {family:?}: not what was tagged");
+    assert_eq!(wrong, 0, "{path:?}, {family:?}: unauthenticated bytes were logged");
 }
 
 #[test]
 fn only_authenticated_bytes_are_logged() {
-    if !privileged("only_authenticated_bytes_are_logged") {
-        return;
-    }
+    require!(root);
     for family in [Family::V4, Family::V6] {
         for path in RX_PATHS.into_iter().filter(|path| *path != RxPath::UserSpace) {
             modify_in_flight(family, path);

@@ -1,9 +1,9 @@
 //! Reads an endpoint's verdict counters per CPU.
 
 use crate::common::hosts::cpus;
+use crate::common::map_snapshot::endpoint_maps;
 use electrode::abi::Verdict;
 use electrode::fabric::Host;
-use libbpf_rs::query::{ProgInfoIter, ProgInfoQueryOptions};
 use libbpf_rs::{MapCore, MapFlags, MapHandle};
 
 /// The counters of the one endpoint that is open on a host.
@@ -18,13 +18,7 @@ fn is_ingress(verdict: Verdict) -> bool {
 
 impl Counters {
     pub fn of(host: &Host) -> Self {
-        let attached = host.netns().run(electrode::inspect::attachments).unwrap().unwrap();
-        let ids: Vec<_> = attached.iter().filter(|a| a.electrode).map(|a| a.program_id).collect();
-        let options = ProgInfoQueryOptions::default().include_map_ids(true);
-        let programs = ProgInfoIter::with_query_opts(options).filter(|p| ids.contains(&p.id));
-        let mut maps =
-            programs.flat_map(|program| program.map_ids).map(|id| MapHandle::from_map_id(id).unwrap());
-        Self(maps.find(|map| map.name() == "elec_counters").expect("an endpoint"))
+        Self(endpoint_maps(host).remove("elec_counters").expect("an endpoint"))
     }
 
     /// Each CPU's counters, by verdict.

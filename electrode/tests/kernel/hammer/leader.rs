@@ -7,7 +7,7 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use electrode::abi::Verdict;
-use electrode::config::{Backend, EndpointConfig, Hook, Offloads};
+use electrode::config::{Backend, Hook, Offloads};
 use electrode::fabric::Fabric;
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::{Endpoint, Event, Round};
@@ -15,9 +15,9 @@ use electrode::{Endpoint, Event, Round};
 use super::CPUS;
 use super::counters::Counters;
 use super::sender::{self, Port};
-use crate::common::group::{PORT, open};
+use crate::common::group::{open, round};
 use crate::common::hosts::{DEADLINE, pass_stubs, pin_to_cpu};
-use crate::common::mock_peer::{MockPeer, Prepare, socket};
+use crate::common::mock_peer::{MockPeer, Prepare};
 
 /// Includes the leader.
 const MEMBERS: usize = 5;
@@ -139,17 +139,7 @@ impl Driver<'_> {
     fn broadcast(&mut self) -> Burst {
         let first = self.last_op + 1;
         for op in first..first + ROUNDS {
-            let peers = ReplicaSet::all(MEMBERS).without(ReplicaId(0));
-            let round = Round {
-                first: OpNumber(op),
-                last: OpNumber(op),
-                commit: OpNumber(op - 1),
-                tag: 0,
-                targets: ReplicaSet::EMPTY,
-                voters: peers,
-                threshold: THRESHOLD,
-                independent: false,
-            };
+            let round = Round { targets: ReplicaSet::EMPTY, ..round(MEMBERS, op, op - 1, THRESHOLD) };
             self.leader.elec_broadcast(&round, b"").unwrap();
         }
         self.last_op += ROUNDS;
@@ -264,8 +254,8 @@ impl Driver<'_> {
 pub fn hammer(hook: Hook, time: Duration) {
     let fabric = sender::fabric(MEMBERS);
     let _stubs = pass_stubs(&fabric);
-    let peers = (1..MEMBERS).map(|i| MockPeer::with_socket(socket(fabric.host(i), PORT), i)).collect();
-    let leader = open(&fabric, MEMBERS, 0, &|c: &mut EndpointConfig| {
+    let peers = (1..MEMBERS).map(|i| MockPeer::new(&fabric, i)).collect();
+    let leader = open(&fabric, MEMBERS, 0, &|c| {
         (c.backend, c.hook, c.quorum_window) = (Backend::Ebpf, hook, ROUNDS as u32);
         c.offloads = Offloads { quorum: true, ..Offloads::NONE };
     });
