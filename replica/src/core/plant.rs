@@ -1,6 +1,6 @@
 //! Planted bugs: deliberate violations of the safety rules, each of which a test must catch.
 //!
-//! The names are those in `paper-notes/rules.md`. Bugs of the kernel programs are implemented in
+//! The rules are those in `paper-notes/rules.md`. Bugs of the kernel programs are implemented in
 //! [`electrode::model::Plants`], those of the endpoint in its own switches, those of the host (programs that
 //! outlive their process) in the simulator, and those of the protocol in [`crate::core`].
 
