@@ -9,7 +9,7 @@ pub use crate::net::socket::Transport;
 
 /// Checks that this process can load the kernel programs.
 pub fn kernel_programs() -> crate::Result<()> {
-    crate::sys::ebpf_obstacle().map_or(Ok(()), Err)
+    crate::sys::ebpf_unavailable().map_or(Ok(()), Err)
 }
 
 /// Returns the fast path of the UDP backend, which leaves every packet to user space.

@@ -292,7 +292,7 @@ fn ebpf(
         let reason = format!("{} is not an Ethernet interface", interface.name);
         return Err(unavailable(reason, "use an Ethernet-like interface, or backend udp"));
     }
-    if let Some(missing) = crate::sys::ebpf_obstacle() {
+    if let Some(missing) = crate::sys::ebpf_unavailable() {
         return Err(missing);
     }
     if crate::clock::is_shifted() {
@@ -323,7 +323,7 @@ fn ebpf(
     _: usize,
     _: impl FnOnce() -> Result<()>,
 ) -> Result<(Box<dyn FastPath>, Choice)> {
-    Err(crate::sys::ebpf_obstacle().expect("eBPF is unavailable in this build"))
+    Err(crate::sys::ebpf_unavailable().expect("eBPF is unavailable in this build"))
 }
 
 /// Sets the multicast interface and hop limit, and disables multicast loopback.

@@ -5,7 +5,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::time::Duration;
 
 use super::{Poller, checked, timespec};
-pub(crate) use crate::probe::missing as ebpf_obstacle;
+pub(crate) use crate::probe::missing as ebpf_unavailable;
 
 pub const CLOCK_AWAKE: libc::clockid_t = libc::CLOCK_MONOTONIC;
 pub const CLOCK_WITH_SLEEP: libc::clockid_t = libc::CLOCK_BOOTTIME;

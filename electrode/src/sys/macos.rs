@@ -25,7 +25,7 @@ pub fn boot_id() -> io::Result<String> {
     }
 }
 
-pub fn ebpf_obstacle() -> Option<crate::Error> {
+pub fn ebpf_unavailable() -> Option<crate::Error> {
     Some(crate::Error::Unavailable { reason: "eBPF needs Linux".into(), hint: "use backend udp".into() })
 }
 

@@ -6,7 +6,7 @@ mod os;
 pub mod socket;
 
 pub use os::boot_id;
-pub(crate) use os::{CLOCK_AWAKE, CLOCK_WITH_SLEEP, ebpf_obstacle};
+pub(crate) use os::{CLOCK_AWAKE, CLOCK_WITH_SLEEP, ebpf_unavailable};
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
