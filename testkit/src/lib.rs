@@ -47,8 +47,18 @@ pub fn skip(test: &str, reason: impl Display) {
     written.expect("cannot report the skip");
 }
 
-/// The full name of the calling test, which the harness gives to the test's thread.
-fn test_name() -> String {
+/// Skips the rest of the calling test unless it can create virtual hosts. The caller needs `electrode` with the feature `fabric`.
+#[macro_export]
+macro_rules! require_root {
+    () => {
+        if let Err(reason) = ::electrode::fabric::available() {
+            return $crate::skip(&$crate::test_name(), reason);
+        }
+    };
+}
+
+/// Returns the full name of the calling test, which the harness gives to the test's thread.
+pub fn test_name() -> String {
     std::thread::current().name().expect("not called from the test's own thread").to_owned()
 }
 

@@ -10,12 +10,8 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::process::Command;
 
-use paxos_demo::cli::LinkArgs;
-use paxos_demo::stop::Stop;
-
-pub use super::server::ServerError as EtcdError;
-use super::server::{self, ClientError, Server};
-use super::{Checked, PeerRun, RunParams, System};
+use super::System;
+use super::server::{ClientError, Server};
 
 const PROGRAM: &str = "etcd";
 const CLIENT_PORT: u16 = 2379;
@@ -35,12 +31,6 @@ pub fn unavailable_reason() -> Option<String> {
 pub fn version() -> Option<String> {
     let output = Command::new(PROGRAM).arg("--version").output().ok()?;
     String::from_utf8_lossy(&output.stdout).lines().next().map(str::to_owned)
-}
-
-/// Calls [`server::measure`] with a log on tmpfs and plain links.
-pub fn measure(params: &RunParams, repeat: usize, stop: &Stop) -> Result<(PeerRun, Checked), EtcdError> {
-    server::measure(&Etcd { on_disk: false }, params, &LinkArgs::default(), repeat, stop)
-        .map(|(run, checked, _)| (run, checked))
 }
 
 /// The settings of an etcd group.

@@ -1,7 +1,6 @@
 //! Correctness tests for the systems and workloads that the benchmarks compare.
 
-#[path = "../../../paxos-demo/tests/common/privileged.rs"]
-mod privileged;
+mod harness;
 #[path = "../../../paxos-demo/tests/cluster/faults/recorder.rs"]
 mod recorder;
 

@@ -2,16 +2,13 @@
 
 use bench::peers::openraft::Openraft;
 use bench::peers::{RunParams, server};
+use electrode_testkit::require_root;
 use paxos_demo::cli::LinkArgs;
 use paxos_demo::stop::Stop;
 
-use crate::privileged::privileged;
-
 #[test]
 fn values_are_read_back_and_reach_every_member() {
-    if !privileged("values_are_read_back_and_reach_every_member") {
-        return;
-    }
+    require_root!();
     for (on_disk, payload_bytes) in [(false, 0), (true, 64), (true, 1 << 20)] {
         let group = Openraft { program: env!("CARGO_BIN_EXE_openraft_node").into(), on_disk, payload_bytes };
         let params =

@@ -1,55 +1,20 @@
 //! Processes that run raft-rs: the benchmark's three networks, and `electrode-raft` under faults.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use bench::peers::{RunParams, System};
+use bench::peers::System;
 use electrode::fabric::LinkFaults;
-use electrode_testkit::by_tier;
-use paxos_demo::bench::progress::Progress;
-use paxos_demo::bench::run;
+use electrode_testkit::{by_tier, require_root};
 use paxos_demo::cli::BackendChoice;
-use paxos_demo::cluster::{Cluster, Spec};
+use paxos_demo::cluster::Cluster;
 use paxos_demo::config::Durability;
 use paxos_demo::linearize::{BUDGET, check_keys};
-use paxos_demo::node::NodeStatus;
-use paxos_demo::status::RoleName;
-use paxos_demo::stop::Stop;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::privileged::privileged;
+use crate::harness::*;
 use crate::recorder::{Recorder, read_all};
 
 const NODE: &str = env!("CARGO_BIN_EXE_raft_node");
-const TIMEOUT: Duration = Duration::from_secs(90);
-
-fn start(members: usize, backend: BackendChoice, durability: Durability) -> Cluster {
-    let spec = Spec { backend, durability, program: NODE.into(), ..Spec::new(members).unwrap() };
-    Cluster::start(spec, &Stop::default()).unwrap_or_else(|error| panic!("{error}"))
-}
-
-fn statuses(cluster: &Cluster) -> Vec<NodeStatus> {
-    cluster.statuses(Duration::from_millis(200)).unwrap().into_iter().flatten().collect()
-}
-
-#[track_caller]
-fn eventually<T>(cluster: &mut Cluster, mut attempt: impl FnMut(&Cluster) -> Option<T>) -> T {
-    let since = Instant::now();
-    loop {
-        cluster.check_alive().unwrap_or_else(|error| panic!("{error}"));
-        if let Some(result) = attempt(cluster) {
-            return result;
-        }
-        assert!(since.elapsed() < TIMEOUT, "{:?}", statuses(cluster));
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
-fn leader(cluster: &mut Cluster) -> usize {
-    eventually(cluster, |cluster| {
-        let leaders = statuses(cluster).into_iter().filter(|status| status.replica.role == RoleName::Leader);
-        Some(leaders.max_by_key(|status| status.replica.view)?.replica.id.index())
-    })
-}
 
 fn signal(cluster: &Cluster, id: usize, signal: Signal) {
     kill_process(Pid::from_raw(cluster.pid(id).unwrap() as i32).unwrap(), signal).unwrap();
@@ -57,25 +22,17 @@ fn signal(cluster: &Cluster, id: usize, signal: Signal) {
 
 #[test]
 fn each_network_is_correct() {
-    if !privileged("each_network_is_correct") {
-        return;
-    }
-    let params = RunParams { replicas: 3, clients: 32, seconds: 0.3, ..RunParams::default() };
+    require_root!();
     for system in [System::RaftEbpf, System::RaftUdp, System::RaftTcp] {
-        let spec = system.run_spec(&params, 0, std::path::Path::new(NODE).with_file_name(system.program()));
-        let measured = run::measure(&spec, &Stop::default(), &mut Progress::new(1)).unwrap();
-        assert_eq!((measured.problems, measured.run.errors), (Vec::new(), 0), "{system:?}");
-        assert!(measured.checked > 200, "{system:?}: {}", measured.checked);
+        assert_correct_under_load(system, 32);
     }
 }
 
 /// X4: the followers' processes never see the write, and the leader never returns.
 #[test]
 fn write_survives_kill_between_ack_and_drain() {
-    if !privileged("write_survives_kill_between_ack_and_drain") {
-        return;
-    }
-    let mut cluster = start(3, BackendChoice::Ebpf, Durability::Process);
+    require_root!();
+    let mut cluster = start(NODE, 3, BackendChoice::Ebpf, Durability::Process);
     let group = cluster.group().with_timeout(TIMEOUT);
     let mut client = paxos_demo::client::Client::over(cluster.client_socket().unwrap(), group);
     eventually(&mut cluster, |cluster| {
@@ -95,16 +52,13 @@ fn write_survives_kill_between_ack_and_drain() {
 /// Each fault lasts for a number of responses, on a network that loses, duplicates and reorders packets.
 fn stays_linearizable(backend: BackendChoice, durability: Durability) {
     const MEMBERS: usize = 5;
-    if !privileged("raft_rs::stays_linearizable") {
-        return;
-    }
+    require_root!();
     let (rounds, responses, operations_min) = by_tier((5, 500, 4000), (20, 5500, 200_000));
-    let mut cluster = start(MEMBERS, backend, durability);
+    let mut cluster = start(NODE, MEMBERS, backend, durability);
     let faults = cluster.fabric().unwrap().faults().unwrap();
     let noise = LinkFaults { loss: 0.01, duplication: 0.01, delay: 0.01, ..LinkFaults::default() };
     faults.set_all(&noise).unwrap();
-    let recorder =
-        Recorder::start(cluster.client_socket().unwrap(), &cluster.group(), 0, 32, Duration::ZERO, 49);
+    let recorder = Recorder::start(&cluster, 0, 32, Duration::ZERO, 49);
     let serve = |cluster: &mut Cluster| {
         let until = recorder.answered() + responses;
         eventually(cluster, |_| (recorder.answered() >= until).then_some(()));

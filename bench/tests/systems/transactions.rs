@@ -1,9 +1,8 @@
 //! Serializability tests for SmallBank and TATP on every read path.
 
-use crate::privileged::privileged;
 use bench::transactions::{Spec, System, Workload, measure};
 use clap::ValueEnum;
-use electrode_testkit::by_tier;
+use electrode_testkit::{by_tier, require_root};
 use paxos_demo::stop::Stop;
 
 /// Uses few rows, so that transactions conflict often.
@@ -22,9 +21,7 @@ fn contended(system: System, workload: Workload) -> Spec {
 
 #[test]
 fn transactions_are_serializable_and_aborts_are_counted() {
-    if !privileged("transactions_are_serializable_and_aborts_are_counted") {
-        return;
-    }
+    require_root!();
     let has_read_cache = electrode::probe::kernel_version().is_some_and(|version| version >= (6, 6));
     for &workload in Workload::value_variants() {
         for &system in System::value_variants() {
@@ -38,9 +35,7 @@ fn transactions_are_serializable_and_aborts_are_counted() {
 
 #[test]
 fn check_detects_unvalidated_commits() {
-    if !privileged("check_detects_unvalidated_commits") {
-        return;
-    }
+    require_root!();
     for &workload in Workload::value_variants() {
         let run = measure(&Spec { validate: false, ..contended(System::Kernel, workload) }, &Stop::default())
             .unwrap();

@@ -1,15 +1,13 @@
 //! Correctness tests for the systems of `scripts/bench --visits`.
 
-use crate::privileged::privileged;
 use bench::visits::{Spec, System, WriteTarget, measure};
 use clap::ValueEnum;
+use electrode_testkit::require_root;
 use paxos_demo::stop::Stop;
 
 #[test]
 fn every_system_counts_visits_exactly_once() {
-    if !privileged("every_system_counts_visits_exactly_once") {
-        return;
-    }
+    require_root!();
     for system in System::value_variants() {
         for at in [WriteTarget::Leader, WriteTarget::Follower] {
             if system.unavailable_reason(at).is_some() {
@@ -27,9 +25,7 @@ fn every_system_counts_visits_exactly_once() {
 
 #[test]
 fn interrupted_run_returns_error() {
-    if !privileged("interrupted_run_returns_error") {
-        return;
-    }
+    require_root!();
     let stop = Stop::default();
     stop.request();
     let spec = Spec {

@@ -3,19 +3,16 @@
 
 use std::net::{SocketAddr, UdpSocket};
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
 
-use crate::common::{
-    KillOnDrop, StopOnDrop, privileged, program, signal, stderr, stdout, wait_for, write_until,
-};
 use electrode::fabric::{Fabric, FabricConfig};
-use paxos_demo::client::Client;
-use paxos_demo::config::{ClusterConfig, Durability};
 use paxos_demo::session::Group;
+
+use crate::harness::*;
 
 /// The last host runs the clients.
 const HOSTS: usize = 7;
 
+/// A cluster with spare virtual hosts.
 struct Site {
     /// The host and process of each member.
     running: [Option<(usize, KillOnDrop)>; 5],
@@ -73,16 +70,15 @@ impl Site {
     }
 
     fn stop(&mut self, id: usize) {
-        let (_, mut process) = self.running[id].take().unwrap();
-        signal(process.0.id(), libc::SIGTERM);
-        assert!(process.0.wait().unwrap().success());
+        let (_, process) = self.running[id].take().unwrap();
+        process.terminate();
     }
 
     /// Runs `paxos-demo member` on the host of a running member.
     fn member(&self, request: &str) -> Result<String, String> {
         let (host, _) = self.running.iter().flatten().next().unwrap();
         let output = self.command(*host, &format!("member --timeout-s 60 {request}")).output().unwrap();
-        if output.status.success() { Ok(stdout(&output)) } else { Err(stderr(&output)) }
+        into_result(output)
     }
 
     fn await_all(&self) {
@@ -101,30 +97,19 @@ impl Site {
 
     /// Runs `work` while a client with the initial addresses writes. Returns the number of writes.
     fn under_writes(&mut self, work: impl FnOnce(&mut Self)) -> u32 {
-        let (stop, client) = (&AtomicBool::new(false), self.client(&self.initial_config));
-        std::thread::scope(|scope| {
-            let stop_writing = StopOnDrop(stop);
-            let writer = scope.spawn(move || write_until(stop, client));
-            work(self);
-            drop(stop_writing);
-            writer.join().expect("no request failed")
-        })
+        write_keys_during(self.client(&self.initial_config), || work(self))
     }
 
     fn assert_written(&self, written: u32) {
         let mut client = self.client(&ClusterConfig::load(&self.file("cluster.toml")).unwrap());
         client.put(b"last", b"written").unwrap();
-        for key in 0..written {
-            assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&b"written"[..]), "{key}");
-        }
+        assert_keys(&mut client, written);
     }
 }
 
 #[test]
 fn whole_cluster_moves_under_load() {
-    if !privileged("whole_cluster_moves_under_load") {
-        return;
-    }
+    require_root!();
     let mut site = Site::new("ebpf", Durability::Memory);
     for (request, expected) in [
         (format!("move 1 {}", site.address(2)), "the address of replica 2"),
@@ -145,7 +130,7 @@ fn whole_cluster_moves_under_load() {
             let mut waiter = KillOnDrop(site.command(5, "client status --wait safe").spawn().unwrap());
             site.member(&format!("move {id} {}", site.address(3 + id))).unwrap();
             site.start(id, 3 + id, "");
-            assert!(waiter.0.wait().unwrap().success(), "it learns of the move while it waits");
+            assert!(waiter.0.wait().unwrap().success(), "a waiting client learns of the move");
             site.await_all();
             let waited = site.command(5, "client --config host-5.toml status --wait safe").output().unwrap();
             assert!(waited.status.success(), "with an outdated file: {}", stderr(&waited));
@@ -161,9 +146,7 @@ fn whole_cluster_moves_under_load() {
 
 #[test]
 fn returning_member_finds_unknown_leader() {
-    if !privileged("returning_member_finds_unknown_leader") {
-        return;
-    }
+    require_root!();
     let mut site = Site::new("udp", Durability::Disk);
     site.stop(2);
     let written = site.under_writes(|site| {
@@ -179,7 +162,7 @@ fn returning_member_finds_unknown_leader() {
     let is_healthy = |site: &Site| {
         site.command(2, "client --config host-2.toml status").output().unwrap().status.success()
     };
-    wait_for("a status that tolerates stopped learners", || is_healthy(&site).then_some(()));
+    wait_until("a status that tolerates stopped learners", || is_healthy(&site));
     site.running[3] = None;
     assert!(!is_healthy(&site));
     site.assert_written(written);
@@ -187,9 +170,7 @@ fn returning_member_finds_unknown_leader() {
 
 #[test]
 fn stale_config_does_not_confuse_replicas() {
-    if !privileged("stale_config_does_not_confuse_replicas") {
-        return;
-    }
+    require_root!();
     let mut site = Site::new("udp", Durability::Disk);
     std::fs::remove_file(site.file("host-2.toml")).unwrap();
     for (id, host) in [(2, 3), (1, 2)] {

@@ -5,28 +5,22 @@ mod identity;
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::common::{KillOnDrop, StopOnDrop, loopback, program, start, wait_for};
-use paxos_demo::cluster::Cluster;
-use paxos_demo::config::Durability;
+use crate::harness::*;
 
 const KEYS: u32 = 2000;
 
 fn run(subcommand: &str, cluster: &Cluster, flags: &[&str], file: &Path) -> Output {
-    let mut command = Command::new(program());
-    command.arg(subcommand).arg("--config").arg(cluster.config_path()).args(flags).arg(file);
-    command.stdin(Stdio::null()).output().unwrap()
+    cli(subcommand).arg("--config").arg(cluster.config_path()).args(flags).arg(file).output().unwrap()
 }
 
 fn expect_success(output: &Output) -> String {
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    into_result(output.clone()).unwrap()
 }
 
 fn expect_failure(output: &Output) -> String {
-    assert_eq!(output.status.code(), Some(1), "{}", String::from_utf8_lossy(&output.stdout));
-    String::from_utf8_lossy(&output.stderr).into_owned()
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    stderr(output)
 }
 
 #[test]
@@ -36,25 +30,13 @@ fn backup_restores_into_another_cluster() {
     let mut old = start(loopback(3));
     assert!(expect_failure(&run("backup", &old, &[], &file)).contains("nothing was ever written"));
     let mut client = old.client().unwrap();
-    for key in 0..KEYS {
-        client.put(&key.to_le_bytes(), &key.to_be_bytes()).unwrap();
-    }
+    write_keys(&mut client, KEYS);
     let long = vec![7; 1 << 20];
     client.put(b"long", &long).unwrap();
 
     // A backup taken during writes contains all earlier keys.
-    let stop = AtomicBool::new(false);
-    let output = std::thread::scope(|scope| {
-        scope.spawn(|| {
-            let mut client = old.client().unwrap();
-            while !stop.load(Ordering::Relaxed) {
-                client.put(b"meanwhile", b"v").unwrap();
-            }
-        });
-        let _stop = StopOnDrop(&stop);
-        run("backup", &old, &[], &file)
-    });
-    let output = expect_success(&output);
+    let mut output = String::new();
+    write_keys_during(old.client().unwrap(), || output = expect_success(&run("backup", &old, &[], &file)));
     assert!(output.contains("the store after op") && !output.contains("replacing"), "{output}");
     assert!(expect_success(&run("backup", &old, &[], &file)).contains("replacing the existing file"));
     assert!(expect_failure(&run("backup", &old, &[], temp.path())).contains("specify a file name"));
@@ -66,14 +48,10 @@ fn backup_restores_into_another_cluster() {
     );
     assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 1, "nothing unfinished is left");
 
-    let mut spec = loopback(5);
-    spec.durability = Durability::Disk;
-    let new = start(spec);
+    let new = start(Spec { durability: Durability::Disk, ..loopback(5) });
     assert!(expect_success(&run("restore", &new, &[], &file)).contains("keys were written"));
     let mut client = new.client().unwrap();
-    for key in 0..KEYS {
-        assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&key.to_be_bytes()[..]), "{key}");
-    }
+    assert_keys(&mut client, KEYS);
     assert_eq!(client.get(b"long").unwrap().as_deref(), Some(&long[..]));
     assert!(expect_failure(&run("restore", &new, &[], &file)).contains("--merge"));
     expect_success(&run("restore", &new, &["--merge"], &file));
@@ -101,20 +79,16 @@ fn backup_restores_into_another_cluster() {
 fn backup_reads_a_stopped_replicas_directory() {
     let temp = tempfile::tempdir().unwrap();
     let [data, file] = ["data", "rescued.backup"].map(|name| temp.path().join(name));
-    let mut spec = loopback(3);
-    spec.durability = Durability::Disk;
-    spec.data_dir = Some(data.clone());
+    let spec = Spec { durability: Durability::Disk, data_dir: Some(data.clone()), ..loopback(3) };
     let mut old = start(spec);
     let mut client = old.client().unwrap();
-    for key in 0..KEYS {
-        client.put(&key.to_le_bytes(), &key.to_be_bytes()).unwrap();
-    }
+    write_keys(&mut client, KEYS);
     (0..3).for_each(|id| old.kill(id).unwrap());
     old.restart(2).unwrap();
     let from_survivor = ["--from", "2"];
-    wait_for("the survivor to respond", || {
+    wait_until("the survivor to respond", || {
         let error = expect_failure(&run("backup", &old, &from_survivor, &file));
-        error.contains("--data-dir DIR").then_some(())
+        error.contains("--data-dir DIR")
     });
     let missing_dir = data.join("replica-3");
     let from_missing_dir = ["--from", "2", "--data-dir", missing_dir.to_str().unwrap()];
@@ -144,16 +118,14 @@ fn backup_reads_a_stopped_replicas_directory() {
     let half = temp.path().join("half.backup");
     let output = run("backup", &old, &["--from", "2", "--data-dir", damaged.to_str().unwrap()], &half);
     assert!(expect_success(&output).contains("from replica 2"));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("the log is readable only up to op"));
+    assert!(stderr(&output).contains("the log is readable only up to op"));
     let [all, half] = [&file, &half].map(|file| std::fs::metadata(file).unwrap().len());
     assert!(half > all / 4 && half < all, "{half} of {all} bytes");
 
     let new = start(loopback(3));
     expect_success(&run("restore", &new, &[], &file));
     let mut client = new.client().unwrap();
-    for key in 0..KEYS {
-        assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&key.to_be_bytes()[..]), "{key}");
-    }
+    assert_keys(&mut client, KEYS);
 }
 
 #[test]
@@ -162,8 +134,8 @@ fn new_cluster_adopts_survivor() {
     let [into, file] = ["new.toml", "last.backup"].map(|name| temp.path().join(name));
     let mut old = start(loopback(3));
     old.client().unwrap().put(b"key", b"value").unwrap();
-    wait_for("replica 2 to apply it", || {
-        old.statuses(crate::common::TIMEOUT).unwrap().remove(2).filter(|status| status.replica.keys == 1)
+    wait_for("replica 2 to apply the write", || {
+        old.statuses(TIMEOUT).unwrap().remove(2).filter(|status| status.replica.keys == 1)
     });
     let (flags, old_config) = (["--from", "2", "--into", into.to_str().unwrap()], old.config_path());
     assert!(expect_failure(&run("adopt", &old, &flags, &file)).contains("the group is still available"));
@@ -178,7 +150,7 @@ fn new_cluster_adopts_survivor() {
     };
     let mut adopt =
         spawn(Command::new(program()).args(["adopt", "--config"]).arg(old_config).args(flags).arg(&file));
-    wait_for("the survivor's state", || (file.exists() && into.exists()).then_some(()));
+    wait_until("the survivor's state", || file.exists() && into.exists());
     assert!(expect_failure(&run("adopt", &old, &flags, &file)).contains("already exists"));
     old.kill(2).unwrap();
     let _new = [0, 1, 2].map(|id| {

@@ -3,34 +3,26 @@
 use std::net::UdpSocket;
 use std::time::Instant;
 
-use crate::common::{Redis, TIMEOUT, free_ports, loopback, request, start, wait_for};
 use paxos_demo::client::open_socket;
-use paxos_demo::cluster::Cluster;
 use paxos_demo::message::{Packet, ReplyStatus};
 use paxos_demo::session::{Group, Session};
 use paxos_demo::state_machine::Command;
 use paxos_demo::status::Status;
-use paxos_demo::stop::Stop;
+
+use crate::harness::*;
 
 const MAX: u64 = 8 << 20;
 const FULL: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
 
-/// Waits until all replicas have applied the same ops, and returns their statuses.
-fn settled(cluster: &mut Cluster) -> Vec<Status> {
-    wait_for("replicas that have applied the same", || {
-        cluster.check_alive().unwrap();
-        let statuses = cluster.statuses(TIMEOUT).unwrap();
-        let statuses: Vec<Status> = statuses.into_iter().flatten().map(|status| status.replica).collect();
-        let converged = statuses.iter().all(|status| status.applied == statuses[0].applied);
-        (statuses.len() == 3 && converged).then_some(statuses)
-    })
+fn settled(cluster: &Cluster) -> Vec<Status> {
+    await_applied(cluster).into_iter().map(|status| status.replica).collect()
 }
 
 /// Resends a datagram to a member until it replies.
 fn send_until_reply(socket: &UdpSocket, group: &Group, member: usize, datagram: &[u8]) -> ReplyStatus {
     socket.set_read_timeout(Some(group.retry())).unwrap();
     let mut buffer = [0; 2048];
-    wait_for("an answer", || {
+    wait_for("a response", || {
         socket.send_to(datagram, group.members()[member]).unwrap();
         let length = socket.recv(&mut buffer).ok()?;
         match group.parse(&buffer[..length]) {
@@ -42,18 +34,14 @@ fn send_until_reply(socket: &UdpSocket, group: &Group, member: usize, datagram: 
 
 #[test]
 fn full_cluster_rejects_growing_writes() {
-    let mut spec = loopback(3);
-    spec.resp_port = Some(free_ports(3));
-    let mut cluster = start(spec);
+    let mut cluster = start(Spec { resp_port: Some(free_ports(3)), ..loopback(3) });
 
     // One follower gets a lower limit, which it reports to the leader after the next write.
     let path = cluster.config_path();
     let shared = std::fs::read_to_string(&path).unwrap();
     std::fs::write(&path, format!("state_bytes_max = {MAX}\n{shared}")).unwrap();
-    cluster.kill(2).unwrap();
-    cluster.restart(2).unwrap();
-    cluster.await_ready(TIMEOUT, &Stop::default()).unwrap();
-    let mut redis = Redis::connect(cluster.resp_address(1).unwrap());
+    restart(&mut cluster, 2);
+    let mut redis = connect_redis(&cluster, 1);
     let leader = wait_for("the leader to learn the limit", || {
         assert_eq!(redis.call(&["SET", "probe", "x"]), "+OK");
         let statuses = cluster.statuses(TIMEOUT).unwrap();
@@ -66,8 +54,7 @@ fn full_cluster_rejects_growing_writes() {
     // Build one write manually, so that it can be retransmitted later.
     let (group, mut session) = (cluster.group(), Session::new(leader));
     let socket = open_socket(&group).unwrap();
-    let mut command = Vec::new();
-    Command::IncrBy { key: b"counter", delta: 1 }.encode(&mut command).unwrap();
+    let command = Command::IncrBy { key: b"counter", delta: 1 }.encoded().unwrap();
     session.begin(&group, &command, Instant::now());
     let early = session.packets().next().unwrap().to_vec();
     assert_eq!(send_until_reply(&socket, &group, leader, &early), ReplyStatus::Ok);
@@ -89,7 +76,7 @@ fn full_cluster_rejects_growing_writes() {
     let long = fill(&mut redis, "long", 200_000);
     assert!((30..=41).contains(&long), "{long}");
     fill(&mut redis, "short", 300);
-    let full = settled(&mut cluster);
+    let full = settled(&cluster);
     assert!(full.iter().all(|status| status.digest == full[0].digest), "{full:?}");
     assert!(
         full[leader].refused_writes >= 2 && full[leader].state_bytes > MAX / 10 * 9,
@@ -112,6 +99,6 @@ fn full_cluster_rejects_growing_writes() {
     assert_eq!(pipeline.map(|_| redis.reply()), [FULL, ":1", "+OK"]);
     assert_eq!(redis.call(&["DEL", "long1"]), ":1");
     assert_eq!(redis.call(&["SET", "long0", &"w".repeat(200_000)]), "+OK");
-    let after = settled(&mut cluster);
+    let after = settled(&cluster);
     assert!(after.iter().all(|status| status.digest == after[0].digest), "{after:?}");
 }

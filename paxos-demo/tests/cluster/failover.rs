@@ -7,10 +7,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use crate::common::{StopOnDrop, TIMEOUT, free_ports, loopback, program, request, start, wait_for};
-use paxos_demo::cluster::{Cluster, Spec};
-use paxos_demo::status::RoleName;
-use paxos_demo::stop::Stop;
+use crate::harness::*;
 
 const PIPELINE_DEPTH: usize = 8;
 const CLIENTS: usize = 6;
@@ -124,14 +121,6 @@ impl Client<'_> {
     }
 }
 
-fn leader(cluster: &Cluster) -> usize {
-    wait_for("a leader", || {
-        let statuses = cluster.statuses(TIMEOUT).unwrap();
-        let leads = |id: &usize| statuses[*id].as_ref().is_some_and(|s| s.replica.role == RoleName::Leader);
-        (0..statuses.len()).find(leads)
-    })
-}
-
 fn only_in_flight_requests_fail(mut spec: Spec) {
     spec.resp_port = Some(free_ports(3));
     let mut cluster = start(spec);
@@ -158,16 +147,16 @@ fn only_in_flight_requests_fail(mut spec: Spec) {
         // Every client must make progress before and after each kill.
         let wait_for_progress = |what: &str| {
             let before: Vec<u64> = served.iter().map(|n| n.load(Ordering::Relaxed)).collect();
-            wait_for(what, || {
+            wait_until(what, || {
                 let moved = |(n, before): (&AtomicU64, &u64)| {
                     n.load(Ordering::Relaxed) > before + 2 * PIPELINE_DEPTH as u64
                 };
-                served.iter().zip(&before).all(moved).then_some(())
+                served.iter().zip(&before).all(moved)
             });
         };
         for _ in 0..KILLS {
             wait_for_progress("all clients to be served");
-            cluster.await_ready(TIMEOUT, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
+            await_ready(&mut cluster);
             let replica = leader(&cluster);
             let began = Instant::now();
             cluster.kill(replica).unwrap();
@@ -205,23 +194,15 @@ fn only_in_flight_requests_fail_over_udp() {
 #[cfg(feature = "ebpf")]
 #[test]
 fn only_in_flight_requests_fail_over_ebpf() {
-    if crate::common::privileged("only_in_flight_requests_fail_over_ebpf") {
-        let mut spec = Spec::new(3).unwrap();
-        (spec.program, spec.backend) = (program(), paxos_demo::cli::BackendChoice::Ebpf);
-        only_in_flight_requests_fail(spec);
-    }
+    require_root!();
+    only_in_flight_requests_fail(virtual_hosts(3, BackendChoice::Ebpf));
 }
 
 #[test]
 fn failover_is_measured() {
-    let file = tempfile::NamedTempFile::new().unwrap();
-    let output = std::process::Command::new(program())
-        .args(["failover", "--kills", "2", "--backend", "udp", "--leader-timeout-ms", "200", "--json"])
-        .arg(file.path())
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let report: serde_json::Value = serde_json::from_slice(&std::fs::read(file.path()).unwrap()).unwrap();
+    let (report, _) = json_report::<serde_json::Value>(&mut cli(
+        "failover --kills 2 --backend udp --leader-timeout-ms 200",
+    ));
     assert_eq!((&report["schema"], &report["kills"], &report["replicas"]), (&1.into(), &2.into(), &3.into()));
     for metric in ["group_ms", "client_ms"] {
         let [p50, p99, max] = ["p50", "p99", "max"].map(|name| report[metric][name].as_f64().unwrap());

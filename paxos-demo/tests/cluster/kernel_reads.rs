@@ -1,41 +1,21 @@
 //! The kernel read cache at the leader, and kernel redirects at followers.
 #![cfg(feature = "ebpf")]
 
-use crate::common::{
-    TIMEOUT, pause, privileged, program, signal, start, wait_for, with_long_timeouts, without_retries,
-};
 use electrode_replica::RawClient;
-use electrode_replica::node::process::NodeStatus;
 use electrode_replica::wire::message::{ClientRequest, READ, ReplyStatus};
-use paxos_demo::cli::BackendChoice;
-use paxos_demo::client::Client;
-use paxos_demo::cluster::{Cluster, Spec};
 use paxos_demo::state_machine::{Command, Expiry, Outcome, SetOptions};
-use paxos_demo::status::RoleName;
 use std::sync::{Arc, Barrier};
 use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
+use crate::harness::*;
+
 fn over_ebpf(kernel_reads: bool) -> Cluster {
-    let mut spec = Spec::new(3).unwrap();
-    (spec.program, spec.backend, spec.kernel_reads) = (program(), BackendChoice::Ebpf, kernel_reads);
-    start(without_retries(spec))
+    start(without_retries(Spec { kernel_reads, ..virtual_hosts(3, BackendChoice::Ebpf) }))
 }
 
-/// Returns the leader and its number of kernel cache hits.
-fn leader(cluster: &Cluster) -> (usize, u64) {
-    wait_for("a leader", || {
-        let statuses = cluster.statuses(TIMEOUT).unwrap();
-        let leads = |status: &Option<NodeStatus>| {
-            status.as_ref().is_some_and(|status| status.replica.role == RoleName::Leader)
-        };
-        let id = statuses.iter().position(leads)?;
-        Some((id, kernel_replies(&statuses[id])))
-    })
-}
-
-fn kernel_replies(status: &Option<NodeStatus>) -> u64 {
-    status.as_ref().and_then(|status| status.node.verdicts.get("tx_answer").copied()).unwrap_or(0)
+fn leader_cache_hits(cluster: &Cluster) -> u64 {
+    count(&statuses(cluster)[leader(cluster)], "tx_answer")
 }
 
 /// Before Linux 6.6, the process serves all reads.
@@ -45,9 +25,7 @@ fn has_read_cache() -> bool {
 
 #[test]
 fn read_cache_serves_reads_unless_disabled() {
-    if !privileged("read_cache_serves_reads_unless_disabled") {
-        return;
-    }
+    require_root!();
     for kernel_reads in [true, false] {
         let cluster = over_ebpf(kernel_reads);
         let mut client = cluster.client().unwrap();
@@ -57,7 +35,7 @@ fn read_cache_serves_reads_unless_disabled() {
                 assert_eq!(client.get(b"k").unwrap(), Some(vec![round]));
             }
         }
-        assert_eq!(leader(&cluster).1 > 0, kernel_reads && has_read_cache());
+        assert_eq!(leader_cache_hits(&cluster) > 0, kernel_reads && has_read_cache());
         // The new value exceeds a datagram, so it cannot be cached.
         let value = vec![7; 100_000];
         client.put(b"k", &value).unwrap();
@@ -67,15 +45,16 @@ fn read_cache_serves_reads_unless_disabled() {
 
 #[test]
 fn cache_fills_pause_and_resume() {
-    if !privileged("cache_fills_pause_and_resume") || !has_read_cache() {
+    require_root!();
+    if !has_read_cache() {
         return;
     }
     let cluster = over_ebpf(true);
     let mut client = cluster.client().unwrap();
     let cache_hits = |client: &mut Client, reads: u32| {
-        let before = leader(&cluster).1;
+        let before = leader_cache_hits(&cluster);
         (0..reads).for_each(|_| assert_eq!(client.get(b"k").unwrap().unwrap(), b"same"));
-        leader(&cluster).1 - before
+        leader_cache_hits(&cluster) - before
     };
     // Cache fills pause for 1 s after 256 invalidations and 50 ms without a hit. This loop causes 255.
     let fill_pause = Duration::from_secs(1);
@@ -97,17 +76,13 @@ fn cache_fills_pause_and_resume() {
 /// The cache entry must expire within the lease, although no op advances the cluster time.
 #[test]
 fn expired_key_is_not_served_from_cache() {
-    if !privileged("expired_key_is_not_served_from_cache") {
-        return;
-    }
-    let mut spec = Spec::new(3).unwrap();
-    (spec.program, spec.backend) = (program(), BackendChoice::Ebpf);
+    require_root!();
+    let mut spec = virtual_hosts(3, BackendChoice::Ebpf);
     spec.timeouts.leader_timeout_ms = 120_000;
     let cluster = start(spec);
     let mut client = cluster.client().unwrap();
     let options = SetOptions { expiry: Expiry::In(500), ..SetOptions::default() };
-    let mut set = Vec::new();
-    Command::SetWith { key: b"k", value: b"v", options }.encode(&mut set).unwrap();
+    let set = Command::SetWith { key: b"k", value: b"v", options }.encoded().unwrap();
     client.request(&set).unwrap();
     let since = Instant::now();
     while client.get(b"k").unwrap().is_some() {
@@ -118,11 +93,11 @@ fn expired_key_is_not_served_from_cache() {
 /// The kernel serves reads only until the lease ends. After a failover, no client gets the old value.
 #[test]
 fn reads_continue_while_leader_is_paused() {
-    if !privileged("reads_continue_while_leader_is_paused") || !has_read_cache() {
+    require_root!();
+    if !has_read_cache() {
         return;
     }
-    let mut spec = with_long_timeouts(Spec::new(3).unwrap());
-    (spec.program, spec.backend) = (program(), BackendChoice::Ebpf);
+    let mut spec = with_long_timeouts(virtual_hosts(3, BackendChoice::Ebpf));
     spec.timeouts.leader_timeout_ms = 1000;
     let cluster = start(spec);
     let (socket, group) = (cluster.client_socket().unwrap(), cluster.group());
@@ -134,7 +109,7 @@ fn reads_continue_while_leader_is_paused() {
     // The first read starts the first lease, which lasts longer than 250 ms.
     let leased_until = Instant::now() + Duration::from_millis(250);
     (0..3).for_each(|_| assert_eq!(reader.get(b"k").unwrap().unwrap(), b"old"));
-    let (id, _) = leader(&cluster);
+    let id = leader(&cluster);
     pause(cluster.pid(id).unwrap());
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     for client in 1..=20 {
@@ -174,8 +149,7 @@ impl Wake for BlockingWaker {
 /// Blocks the client's I/O thread during `submit`, so that it finds all those requests queued at once.
 fn submit_together<T>(client: &RawClient, leader_pid: u32, submit: impl FnOnce() -> T) -> T {
     let blocker = Arc::new(BlockingWaker(Barrier::new(2)));
-    let mut set = Vec::new();
-    Command::Set { key: b"unrelated", value: b"" }.encode(&mut set).unwrap();
+    let set = Command::Set { key: b"unrelated", value: b"" }.encoded().unwrap();
     let mut write = Box::pin(client.write(set));
     // The write must not complete before its waker is registered.
     pause(leader_pid);
@@ -191,21 +165,21 @@ fn submit_together<T>(client: &RawClient, leader_pid: u32, submit: impl FnOnce()
 /// Each caller gets the latest value of its key, whether the whole read batch is cached or not.
 #[test]
 fn concurrent_reads_share_packets() {
-    if !privileged("concurrent_reads_share_packets") || !has_read_cache() {
+    require_root!();
+    if !has_read_cache() {
         return;
     }
     let cluster = over_ebpf(true);
-    let client_netns = cluster.fabric().unwrap().host(3).netns();
+    let client_netns = host_netns(&cluster, 3);
     let reader = client_netns.run(|| RawClient::connect(&cluster.config().clone().into())).unwrap().unwrap();
     let (mut writer, mut values) = (cluster.client().unwrap(), Vec::new());
     for key in 0..40 {
         values.push(vec![key; key.into()]);
         writer.put(&[key], &values[usize::from(key)]).unwrap();
     }
-    let leader_pid = cluster.pid(leader(&cluster).0).unwrap();
+    let leader_pid = cluster.pid(leader(&cluster)).unwrap();
     let read = |key: u8| {
-        let mut get = Vec::new();
-        Command::Get { key: &[key] }.encode(&mut get).unwrap();
+        let get = Command::Get { key: &[key] }.encoded().unwrap();
         Box::pin(reader.read(get))
     };
     for round in 1..=100_u32 {
@@ -220,9 +194,9 @@ fn concurrent_reads_share_packets() {
             assert_eq!(Outcome::parse(&pollster::block_on(call).unwrap()), Ok(Outcome::Value(value)));
         }
     }
-    let statuses = cluster.statuses(TIMEOUT).unwrap();
-    let by_process: u64 = statuses.iter().flatten().map(|status| status.replica.counters.reads).sum();
-    let packets: u64 = statuses.iter().map(kernel_replies).sum();
+    let statuses = statuses(&cluster);
+    let by_process: u64 = statuses.iter().map(|status| status.replica.counters.reads).sum();
+    let packets: u64 = total(&statuses, "tx_answer");
     assert!(
         by_process + packets < 3000,
         "of 4000 reads, {by_process} by the process and the rest in {packets} packets"
@@ -231,7 +205,8 @@ fn concurrent_reads_share_packets() {
 
 #[test]
 fn follower_kernel_redirects_writers() {
-    if !privileged("follower_kernel_redirects_writers") || !has_read_cache() {
+    require_root!();
+    if !has_read_cache() {
         return;
     }
     let cluster = over_ebpf(true);
@@ -239,7 +214,7 @@ fn follower_kernel_redirects_writers() {
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let (mut set, mut datagram, mut buffer) = (Vec::new(), Vec::new(), [0; 2048]);
     Command::Set { key: b"k", value: b"v" }.encode(&mut set).unwrap();
-    let (leader, _) = leader(&cluster);
+    let leader = leader(&cluster);
     let follower = (leader + 1) % 3;
     for client in 1..=1000 {
         group.encode_request(&ClientRequest { client, request: 1, attempt: 1, command: &set }, &mut datagram);
@@ -250,6 +225,6 @@ fn follower_kernel_redirects_writers() {
         assert_eq!(actual, (ReplyStatus::NotLeader, leader, client, 1, 1));
     }
     // The process redirects one writer per 100 ms, and the kernel the others.
-    assert!(kernel_replies(&cluster.statuses(TIMEOUT).unwrap()[follower]) > 400);
+    assert!(count(&statuses(&cluster)[follower], "tx_answer") > 400);
     assert_eq!(cluster.client().unwrap().get(b"k").unwrap(), None);
 }

@@ -3,34 +3,14 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::common::{KillOnDrop, Redis, TIMEOUT, free_ports, privileged, program, start, wait_for};
-use paxos_demo::cli::BackendChoice;
-use paxos_demo::cluster::{Cluster, Spec};
-use paxos_demo::config::Durability;
-use paxos_demo::node::NodeStatus;
-use paxos_demo::status::RoleName;
-use paxos_demo::stop::Stop;
+use crate::harness::*;
 
 const VOTERS: usize = 3;
-
-fn statuses(cluster: &Cluster) -> Vec<Option<NodeStatus>> {
-    // The timeout is short, because usually some replica is down.
-    cluster.statuses(Duration::from_millis(500)).unwrap()
-}
-
-fn leader(cluster: &Cluster) -> usize {
-    wait_for("a leader", || {
-        let leads = |status: &Option<NodeStatus>| {
-            status.as_ref().is_some_and(|status| status.replica.role == RoleName::Leader)
-        };
-        statuses(cluster).iter().position(leads)
-    })
-}
 
 /// Waits until the learner has applied the whole log.
 fn await_learner(cluster: &Cluster) {
     wait_for("the learner to catch up", || {
-        let all = statuses(cluster);
+        let all = cluster.statuses(Duration::from_millis(500)).unwrap();
         let last = all.iter().flatten().map(|status| status.replica.last_op).max()?;
         let learner = &all[VOTERS].as_ref()?.replica;
         (learner.role == RoleName::Follower && learner.applied == last).then_some(())
@@ -38,8 +18,8 @@ fn await_learner(cluster: &Cluster) {
 }
 
 fn learner_replicates_without_voting(backend: BackendChoice) {
-    let mut spec = Spec::new(VOTERS + 1).unwrap();
-    (spec.program, spec.backend, spec.observers) = (program(), backend, 1);
+    let mut spec = virtual_hosts(VOTERS + 1, backend);
+    spec.observers = 1;
     spec.durability = Durability::Disk;
     spec.resp_port = Some(free_ports(VOTERS as u16 + 1));
     let mut cluster = start(spec);
@@ -64,40 +44,23 @@ fn learner_replicates_without_voting(backend: BackendChoice) {
     let mut new_client = cluster.client().unwrap();
     assert!(new_client.put(b"fourth", b"value").is_err());
     // The learner still serves local reads.
-    let mut redis = Redis::connect(cluster.resp_address(VOTERS).expect("the spec has a Redis port"));
+    let mut redis = connect_redis(&cluster, VOTERS);
     assert_eq!(redis.call(&["READONLY"]), "+OK");
     assert_eq!(redis.call(&["GET", "third"]), "value");
     assert_eq!(redis.call(&["MGET", "second", "none"]), "*2");
     for id in [first, second] {
         cluster.restart(id).unwrap();
     }
-    cluster.await_ready(TIMEOUT, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
+    await_ready(&mut cluster);
 }
 
-#[test]
-fn learner_replicates_without_voting_over_udp() {
-    if privileged("learner_replicates_without_voting_over_udp") {
-        learner_replicates_without_voting(BackendChoice::Udp);
-    }
-}
-
-#[cfg(feature = "ebpf")]
-#[test]
-fn learner_replicates_without_voting_over_ebpf() {
-    if privileged("learner_replicates_without_voting_over_ebpf") {
-        learner_replicates_without_voting(BackendChoice::Ebpf);
-    }
-}
+over_both_backends!(learner_replicates_without_voting);
 
 /// Unlike `voters.rs`, this applies the new cluster.toml by restarts instead of SIGHUP.
 #[test]
 fn learner_is_added_by_rolling_restart() {
-    if !privileged("learner_is_added_by_rolling_restart") {
-        return;
-    }
-    let mut spec = Spec::new(VOTERS).unwrap();
-    (spec.program, spec.backend) = (program(), BackendChoice::Auto);
-    let mut cluster = start(spec);
+    require_root!();
+    let mut cluster = start(virtual_hosts(VOTERS, BackendChoice::Auto));
     let mut client = cluster.client().unwrap();
     client.put(b"before", b"value").unwrap();
 
@@ -109,12 +72,10 @@ fn learner_is_added_by_rolling_restart() {
     config.observers = 1;
     config.save(&file).unwrap();
     for id in 0..VOTERS {
-        cluster.kill(id).unwrap();
-        cluster.restart(id).unwrap();
-        cluster.await_ready(TIMEOUT, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
+        restart(&mut cluster, id);
         client.put(b"meanwhile", &[id as u8]).unwrap();
     }
-    let directory = file.with_file_name("observer");
+    let directory = file.with_file_name("learner");
     let learner = |flag: &str| {
         let mut learner = Command::new("nsenter");
         learner.arg(format!("--net={}", netns.display())).arg(program());
@@ -125,16 +86,10 @@ fn learner_is_added_by_rolling_restart() {
     for flag in ["--bootstrap", "--bootstrap", "--replace"] {
         let running = learner(flag);
         let copy = file.with_file_name("copy");
-        wait_for("a backup from the learner", || {
-            let mut backup = Command::new(program());
-            backup
-                .arg("backup")
-                .arg(&copy)
-                .args(["--from", "3", "--netns"])
-                .arg(&netns)
-                .arg("--config")
-                .arg(&file);
-            backup.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().success().then_some(())
+        wait_until("a backup from the learner", || {
+            let mut backup = cli("backup --from 3");
+            backup.arg(&copy).arg("--netns").arg(&netns).arg("--config").arg(&file);
+            backup.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().success()
         });
         let read = std::fs::read(&copy).unwrap();
         assert!(read.windows(6).any(|bytes| bytes == b"before"), "{flag}");

@@ -2,21 +2,16 @@
 
 use serde_json::Value;
 
-use crate::common::{privileged, run, stderr, stdout};
+use crate::harness::*;
 
 fn report(line: &str) -> (Value, String) {
-    let temp = tempfile::tempdir().unwrap();
-    let json = temp.path().join("report.json");
-    let output = run(&line.split(' ').chain(["--json", json.to_str().unwrap()]).collect::<Vec<_>>());
-    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-    (serde_json::from_slice(&std::fs::read(json).unwrap()).unwrap(), stdout(&output))
+    let (json, output) = json_report(&mut cli(line));
+    (json, stdout(&output))
 }
 
 #[test]
 fn bench_replicates_large_values_over_a_slow_link() {
-    if !privileged("bench_replicates_large_values_over_a_slow_link") {
-        return;
-    }
+    require_root!();
     let backend = if cfg!(feature = "ebpf") { "ebpf" } else { "udp" };
     let (json, text) = report(&format!(
         "bench --replicas 3 --backends {backend} --clients 2 --batch auto --reads 0 --payload-bytes 40000 \
@@ -30,9 +25,7 @@ fn bench_replicates_large_values_over_a_slow_link() {
 
 #[test]
 fn rejoin_respects_link_rate_limit() {
-    if !privileged("rejoin_respects_link_rate_limit") {
-        return;
-    }
+    require_root!();
     let (json, text) = report(
         "rejoin --durability disk --wipe --idle --state-mb 1 --clients 1 --link-mbit 40 --seconds 0.1 --repeat 1",
     );
@@ -52,8 +45,6 @@ fn bad_options_are_usage_errors() {
         ("rejoin --payload-bytes 1048577", "1048576"),
         ("rejoin --program /", "not an executable file"),
     ] {
-        let output = run(&line.split(' ').collect::<Vec<_>>());
-        assert_eq!(output.status.code(), Some(2), "{line}");
-        assert!(stderr(&output).contains(expected), "{line}: {}", stderr(&output));
+        assert_exit(&cli(line).output().unwrap(), 2, expected);
     }
 }

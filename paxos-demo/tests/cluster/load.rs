@@ -5,13 +5,11 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::common::{
-    loopback, pause, program, run, signal, start, stderr, stdout, wait_for, with_long_timeouts,
-};
-use paxos_demo::cluster::Cluster;
 use paxos_demo::load::report::LoadReport;
 use paxos_demo::report::Report;
 use paxos_demo::workload::{self, Control, Load, Phase};
+
+use crate::harness::*;
 
 /// Builds a `load` command for the cluster.
 fn load(cluster: &Cluster, args: &str) -> Command {
@@ -23,12 +21,6 @@ fn load(cluster: &Cluster, args: &str) -> Command {
 
 fn read(path: &Path) -> LoadReport {
     LoadReport::from_json(&std::fs::read_to_string(path).unwrap()).unwrap()
-}
-
-/// Returns each replica's number of keys.
-fn keys(cluster: &Cluster) -> Vec<u64> {
-    let statuses = cluster.statuses(crate::common::TIMEOUT).unwrap();
-    statuses.into_iter().map(|status| status.unwrap().replica.keys).collect()
 }
 
 #[test]
@@ -53,7 +45,7 @@ fn concurrent_generators_join_reports_and_clean_up() {
     }
     assert_eq!(client.get(b"greeting").unwrap(), Some(b"hello".to_vec()));
     // A follower may not have applied the last removal yet.
-    wait_for("the keys to be deleted", || (keys(&cluster) == [1; 3]).then_some(()));
+    wait_until("the keys to be deleted", || statuses(&cluster).iter().all(|status| status.replica.keys == 1));
 
     // No generator may begin early. The scheduler decides how late each one is, so align the windows before the join.
     for path in ["a.json", "b.json"].map(file) {
@@ -76,8 +68,7 @@ fn concurrent_generators_join_reports_and_clean_up() {
 
     // A glob such as `*.json` would match the joined report as well as its inputs.
     let output = run(&["load", "--join", &names[0], &names[2]]);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains("already included in another report"), "{}", stderr(&output));
+    assert_exit(&output, 1, "already included in another report");
 }
 
 /// Guards against coordinated omission: an outage must delay every request that is due during it, not one per client.
@@ -91,7 +82,7 @@ fn open_loop_latency_includes_outage() {
     let generator = std::thread::spawn(move || workload::run(socket, &group, load, &shared).unwrap());
     let await_responses = |more: u64| {
         let target = control.answered() + more;
-        wait_for("responses", || (control.answered() >= target).then_some(()));
+        wait_until("responses", || control.answered() >= target);
     };
     let replicas = || (0..3).map(|id| cluster.pid(id).unwrap());
     await_responses(10);

@@ -2,12 +2,14 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+mod harness;
 
+mod accidents;
 mod addresses;
 mod authentication;
 mod backup;
+mod benchmarks;
 mod capacity;
-mod care;
 mod containers;
 mod durability;
 mod failover;
@@ -18,7 +20,6 @@ mod kernel_reads;
 mod learners;
 mod links;
 mod load;
-mod measuring;
 mod member_health;
 mod monitoring;
 mod moves;

@@ -1,15 +1,16 @@
 //! Clusters with configured members that cannot help a quorum: demoted and stopped, or with a frozen disk.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Output, Stdio};
 
-use crate::common::{KillOnDrop, Redis, free_ports, privileged, program, stderr, stdout, wait_for};
 use electrode_replica::RawClient;
-use paxos_demo::config::{ClusterConfig, Durability};
+
+use crate::harness::*;
 
 const MEMBERS: usize = 8;
 
+/// A cluster on loopback, with ports reserved for later members.
 struct Site {
     running: [Option<KillOnDrop>; MEMBERS],
     dir: tempfile::TempDir,
@@ -53,7 +54,7 @@ impl Site {
     }
 
     fn await_success(&self, line: &str) {
-        wait_for(line, || self.run(line).status.success().then_some(()));
+        wait_until(line, || self.run(line).status.success());
     }
 
     fn start(&mut self, id: usize) {
@@ -64,10 +65,7 @@ impl Site {
     }
 
     fn safe_to_stop(&self, id: usize) -> String {
-        let (mut stream, mut response) = (TcpStream::connect(self.metrics(id)).unwrap(), String::new());
-        stream.write_all(b"GET /safe-to-stop HTTP/1.1\r\nHost: here\r\nConnection: close\r\n\r\n").unwrap();
-        stream.read_to_string(&mut response).unwrap();
-        response
+        http_get(TcpStream::connect(self.metrics(id)).unwrap(), "/safe-to-stop")
     }
 }
 
@@ -95,9 +93,7 @@ impl Drop for Undo {
 
 #[test]
 fn voter_with_frozen_disk_does_not_count() {
-    if !privileged("voter_with_frozen_disk_does_not_count") {
-        return;
-    }
+    require_root!();
     let mut site = Site::new(Durability::Disk);
     let mount = "truncate -s 256M image && mkfs.ext4 -q image && mkdir disk-1 && mount -o loop image disk-1";
     let _mounted = Undo::after(&site, mount, "umount --lazy disk-1");
@@ -108,19 +104,17 @@ fn voter_with_frozen_disk_does_not_count() {
     let freeze = || Undo::after(&site, "mountpoint -q disk-1 && fsfreeze -f disk-1", "fsfreeze -u disk-1");
     let frozen = freeze();
     for load in ["idle", "after a write"] {
-        wait_for("a response that names replica 1", || {
+        wait_until("a response that names replica 1", || {
             let response = site.safe_to_stop(2);
             assert!(response.starts_with("HTTP/1.1 503"), "{load}: {response}");
-            response.contains("replica 1").then_some(())
+            response.contains("replica 1")
         });
         site.await_success("client put key value");
     }
     assert!(!site.run("client status --wait safe --timeout-ms 300").status.success());
     let refused = stderr(&site.run("member remove 2 --timeout-s 20"));
     assert!(refused.contains("only 1 of 2"), "{refused}");
-    wait_for("permission to stop the stalled replica", || {
-        site.safe_to_stop(1).starts_with("HTTP/1.1 200").then_some(())
-    });
+    wait_until("permission to stop the stalled replica", || site.safe_to_stop(1).starts_with("HTTP/1.1 200"));
     drop(frozen);
     site.await_success("client status --wait safe");
 

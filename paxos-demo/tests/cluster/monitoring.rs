@@ -1,25 +1,16 @@
 //! The HTTP monitoring endpoints and the Prometheus alert rules.
 
-use std::process::Command;
+use std::process::{Command, Stdio};
 
-use crate::common::{program, wait_for};
+use crate::harness::*;
 
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/alerts.yml");
-
-struct KillOnDrop(std::process::Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Checks nothing unless `promtool` is installed.
 #[test]
 fn prometheus_accepts_the_alerts() {
     match Command::new("promtool").args(["check", "rules", RULES]).output() {
-        Ok(output) => assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr)),
+        Ok(output) => assert!(output.status.success(), "{}", stderr(&output)),
         Err(error) => println!("there is no promtool here: {error}"),
     }
 }
@@ -27,53 +18,25 @@ fn prometheus_accepts_the_alerts() {
 #[test]
 fn replica_serves_probes_and_metrics() {
     let dir = tempfile::tempdir().unwrap();
-    let port = crate::common::free_ports(2);
+    let port = free_ports(2);
     let config = dir.path().join("cluster.toml");
     std::fs::write(&config, format!("group = 1\n[[replicas]]\nindex = 0\naddress = \"127.0.0.1:{port}\"\n"))
         .unwrap();
     let metrics = format!("127.0.0.1:{}", port + 1);
-    let replica = Command::new(program())
-        .args([
-            "replica",
-            "--id",
-            "0",
-            "--backend",
-            "udp",
-            "--bootstrap",
-            "--metrics",
-            &metrics,
-            "--log",
-            "json",
-        ])
-        .args([std::ffi::OsStr::new("--config"), config.as_os_str()])
-        .stdout(std::process::Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut replica = KillOnDrop(replica);
-    let http_get = |path: &str| {
-        use std::io::{Read, Write};
-        let mut stream = std::net::TcpStream::connect(&metrics).ok()?;
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: here\r\nConnection: close\r\n\r\n").unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).unwrap();
-        Some(response)
-    };
+    let mut command =
+        cli(&format!("replica --id 0 --backend udp --bootstrap --metrics {metrics} --log json"));
+    let mut replica =
+        KillOnDrop(command.arg("--config").arg(&config).stdout(Stdio::piped()).spawn().unwrap());
+    let http_get = |path: &str| Some(http_get(std::net::TcpStream::connect(&metrics).ok()?, path));
     wait_for("a replica that serves", || {
         http_get("/ready").filter(|response| response.contains("\r\n\r\nleader"))
     });
-    let client = |request: &[&str]| {
-        let mut client = Command::new(program());
-        // `--config` may follow the subcommand.
-        client.arg("client").args(request).arg("--config").arg(&config);
-        assert!(client.status().unwrap().success(), "{request:?}");
-    };
-    client(&["put", "key", "value"]);
-    client(&["get", "key"]);
+    succeed(cli("client put key value --config").arg(&config));
+    succeed(cli("client get key --config").arg(&config));
     assert!(http_get("/safe-to-stop").unwrap().contains("there is no other"), "no other replica has the key");
     let responses = ["/live", "/safe-to-stop", "/metrics", "/other"].map(|path| http_get(path).unwrap());
     replica.0.kill().unwrap();
-    let mut lines = String::new();
-    std::io::Read::read_to_string(&mut replica.0.stdout.take().unwrap(), &mut lines).unwrap();
+    let lines = std::io::read_to_string(replica.0.stdout.take().unwrap()).unwrap();
 
     let codes = responses.each_ref().map(|response| response.split(' ').nth(1).unwrap());
     assert_eq!(codes, ["200", "503", "200", "404"], "{responses:?}");

@@ -1,10 +1,11 @@
 //! The procedures of the manual in `docs/`, followed literally on three virtual hosts.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use crate::common::{privileged, program, signal, wait_for};
 use electrode::fabric::{Fabric, FabricConfig};
+
+use crate::harness::*;
 
 const HOSTS: usize = 3;
 
@@ -29,9 +30,9 @@ fn blocks(page: &str, heading: &str, language: &str) -> Vec<String> {
 
 /// Three virtual hosts, each with its own directory and `paxos-demo` on its `PATH`.
 struct Hosts {
+    replicas: [Option<KillOnDrop>; HOSTS],
     fabric: Fabric,
     temp: tempfile::TempDir,
-    replicas: [Option<Child>; HOSTS],
 }
 
 impl Hosts {
@@ -65,10 +66,7 @@ impl Hosts {
     }
 
     fn run(&self, host: usize, line: &str) -> String {
-        let output = self.command(host, line).output().unwrap();
-        let (printed, error) = (output.stdout, String::from_utf8_lossy(&output.stderr).into_owned());
-        assert!(output.status.success(), "host {host}: {line}: {error}");
-        String::from_utf8(printed).unwrap()
+        stdout(&succeed(&mut self.command(host, line)))
     }
 
     /// Runs shell lines on a host and returns their outputs. A replica runs in the background.
@@ -80,42 +78,30 @@ impl Hosts {
                 continue;
             }
             if let Some(mut before) = self.replicas[host].take() {
-                assert!(before.wait().unwrap().success(), "the previous process exited cleanly");
+                assert!(before.0.wait().unwrap().success(), "the previous process exited cleanly");
             }
             let log =
                 std::fs::File::options().append(true).create(true).open(self.dir(host).join("log")).unwrap();
             self.replicas[host] =
-                Some(self.command(host, line).stdout(Stdio::null()).stderr(log).spawn().unwrap());
+                Some(KillOnDrop(self.command(host, line).stdout(Stdio::null()).stderr(log).spawn().unwrap()));
         }
         printed
     }
 
     /// Waits for a leader and two followers.
     fn await_group(&self) {
-        wait_for("all to serve", || {
+        wait_until("all to serve", || {
             let status = self.command(0, "paxos-demo client --config cluster.toml status").output().unwrap();
             let printed = String::from_utf8_lossy(&status.stdout).into_owned();
-            let serve = printed.matches(" Leader in view").count() == 1
-                && printed.matches(" Follower in view").count() == 2;
-            serve.then_some(())
+            printed.matches(" Leader in view").count() == 1
+                && printed.matches(" Follower in view").count() == 2
         });
-    }
-}
-
-impl Drop for Hosts {
-    fn drop(&mut self) {
-        for replica in self.replicas.iter_mut().flatten() {
-            let _ = replica.kill();
-            let _ = replica.wait();
-        }
     }
 }
 
 #[test]
 fn documented_procedures_work() {
-    if !privileged("documented_procedures_work") {
-        return;
-    }
+    require_root!();
     let page = ["operating.md", "compatibility.md", "durability.md"].map(page).concat();
     let mut hosts = Hosts::new();
     let [start, client_commands] = &blocks(&page, "Deploy", "sh")[..2] else { panic!("two blocks") };
@@ -151,7 +137,7 @@ fn documented_procedures_work() {
         std::fs::write(&file, format!("{others}{new_entry}")).unwrap();
     }
     for replica in hosts.replicas[..2].iter().flatten() {
-        signal(replica.id(), libc::SIGHUP);
+        signal(replica.0.id(), libc::SIGHUP);
     }
     hosts.run_script(2, upgrade.lines().last().unwrap());
     hosts.await_group();

@@ -2,21 +2,18 @@
 
 use electrode::fabric::NetNs;
 
-use crate::common::{
-    alive, children, free_ports, loopback, privileged, program, run, signal, start, stderr, stdout, wait_for,
-};
-use paxos_demo::cluster::Spec;
 use paxos_demo::cluster::ready::ReadyFile;
-use paxos_demo::config::Durability;
 use paxos_demo::message;
 use paxos_demo::state_machine::COMMAND_HEADER_BYTES;
 use std::fs::File;
 use std::io::Read;
 use std::os::fd::FromRawFd;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::ptr::{null, null_mut};
 use std::time::{Duration, Instant};
+
+use crate::harness::*;
 
 /// Runs the program with stdout on a pseudo-terminal, and returns its output.
 fn on_terminal(arguments: &[&str]) -> String {
@@ -33,40 +30,16 @@ fn on_terminal(arguments: &[&str]) -> String {
     String::from_utf8(log[..length].to_vec()).unwrap()
 }
 
-/// A `paxos-demo cluster` process that is killed on drop.
-struct Supervisor(Child);
-
-impl Supervisor {
-    fn spawn(arguments: &[&str], temp: &Path, log: impl Into<Stdio>) -> Self {
-        let mut command = Command::new(program());
-        command.args(arguments).env("TMPDIR", temp).stdin(Stdio::null()).stdout(log);
-        Self(command.spawn().unwrap())
-    }
-
-    /// Starts three replicas over kernel UDP. Also returns the path of the ready file.
-    fn cluster(flags: &[&str], temp: &Path) -> (Self, PathBuf) {
-        Self::cluster_with_log(flags, temp, Path::new("/dev/null"))
-    }
-
-    /// Like [`Self::cluster`], with stdout redirected to a file.
-    fn cluster_with_log(flags: &[&str], temp: &Path, log: &Path) -> (Self, PathBuf) {
-        let file = temp.join("ready.json");
-        let port = free_ports(3).to_string();
-        let common = ["cluster", "--replicas", "3", "--backend", "udp", "--resp-port", &port, "--ready-file"];
-        let arguments = [&common[..], &[file.to_str().unwrap()], flags].concat();
-        (Self::spawn(&arguments, temp, File::create(log).unwrap()), file)
-    }
-
-    fn exit_code(mut self) -> Option<i32> {
-        wait_for("the program to exit", || self.0.try_wait().unwrap()).code()
-    }
+/// Runs `paxos-demo cluster` with three replicas over kernel UDP. Also returns the path of the ready file.
+fn supervisor(flags: &[&str], temp: &Path, stdout: impl Into<Stdio>) -> (KillOnDrop, PathBuf) {
+    let file = temp.join("ready.json");
+    let mut command = cli(&format!("cluster --replicas 3 --backend udp --resp-port {}", free_ports(3)));
+    command.arg("--ready-file").arg(&file).args(flags).env("TMPDIR", temp).stdout(stdout);
+    (KillOnDrop(command.spawn().unwrap()), file)
 }
 
-impl Drop for Supervisor {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+fn read_ready_file(path: &Path) -> Option<ReadyFile> {
+    Some(serde_json::from_slice(&std::fs::read(path).ok()?).unwrap())
 }
 
 #[test]
@@ -75,8 +48,7 @@ fn exit_codes_distinguish_usage_errors_from_failures() {
         assert_eq!(run(arguments).status.code(), Some(2), "{arguments:?}");
     }
     let output = run(&["bench", "--payload-bytes", "2000000"]);
-    assert_eq!(output.status.code(), Some(2));
-    assert!(stderr(&output).contains("--payload-bytes 2000000"), "{}", stderr(&output));
+    assert_exit(&output, 2, "--payload-bytes 2000000");
 
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("cluster.toml");
@@ -86,8 +58,7 @@ fn exit_codes_distinguish_usage_errors_from_failures() {
         [&["client", "--config", config, "get", "k"][..], &["replica", "--config", config, "--id", "0"]]
     {
         let output = run(arguments);
-        assert_eq!(output.status.code(), Some(1));
-        assert!(stderr(&output).contains("line 2: unknown field `speed`"), "{}", stderr(&output));
+        assert_exit(&output, 1, "line 2: unknown field `speed`");
     }
 }
 
@@ -119,11 +90,9 @@ fn client_prints_results_and_errors() {
     assert!(stdout(&output).contains("Leader in view 0"));
     (0..3).for_each(|id| cluster.kill(id).unwrap());
     let output = client(&["put", "k", "w"]);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains("may or may not have been applied"), "{}", stderr(&output));
+    assert_exit(&output, 1, "may or may not have been applied");
     let output = client(&["get", "k"]);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains("nothing was applied"), "{}", stderr(&output));
+    assert_exit(&output, 1, "nothing was applied");
     let since = Instant::now();
     let timed_out = run(&["client", "--config", config, "status", "--timeout-ms", "2500"]);
     assert_eq!(timed_out.status.code(), Some(1));
@@ -133,9 +102,7 @@ fn client_prints_results_and_errors() {
 /// The virtual hosts' addresses may exist on the real network, so the commands run in an empty network namespace.
 #[test]
 fn virtual_cluster_needs_its_namespace() {
-    if !privileged("virtual_cluster_needs_its_namespace") {
-        return;
-    }
+    require_root!();
     let temp = tempfile::tempdir().unwrap();
     let spec = Spec { loopback: false, data_dir: Some(temp.path().to_owned()), ..loopback(1) };
     let (host, cluster) = (NetNs::new().unwrap(), start(spec));
@@ -149,7 +116,7 @@ fn virtual_cluster_needs_its_namespace() {
         assert!(stderr(&output).contains("Nothing was sent"), "{}", stderr(&output));
     }
     assert_eq!(stdout(&host.run(|| client(&["--netns", netns])).unwrap()), "OK\n");
-    let inside = cluster.fabric().unwrap().host(0).netns().run(|| client(&[])).unwrap();
+    let inside = host_netns(&cluster, 0).run(|| client(&[])).unwrap();
     assert_eq!(stdout(&inside), "OK\n");
     drop(cluster);
     assert!(refusal().contains("has exited"), "{}", refusal());
@@ -168,25 +135,20 @@ fn dropped_cluster_leaves_no_process() {
 
 #[test]
 fn failed_replica_start_reports_reason() {
-    let mut spec = loopback(1);
-    spec.backend = paxos_demo::cli::BackendChoice::Ebpf;
-    let error = match paxos_demo::cluster::Cluster::start(spec, &paxos_demo::stop::Stop::default()) {
-        Ok(_) => panic!("on loopback every peer is local, and no packet meets a hook"),
-        Err(error) => error.to_string(),
-    };
+    // The eBPF backend cannot run on loopback.
+    let spec = Spec { backend: BackendChoice::Ebpf, ..loopback(1) };
+    let error = Cluster::start(spec, &Stop::default()).unwrap_err().to_string();
     assert!(error.contains("replica 0 exited") && error.contains("error:"), "{error}");
 }
 
 #[test]
 fn ready_file_tracks_replicas() {
     let temp = tempfile::tempdir().unwrap();
-    let (cluster, file) = Supervisor::cluster(&[], temp.path());
-    let read = || -> Option<ReadyFile> {
-        Some(serde_json::from_str(&std::fs::read_to_string(&file).ok()?).unwrap())
-    };
+    let (mut cluster, file) = supervisor(&[], temp.path(), Stdio::null());
+    let read = || read_ready_file(&file);
     let ready = wait_for("the ready file", read);
     assert_eq!((ready.schema, ready.replicas.len()), (1, 3));
-    let mut client = crate::common::Redis::connect(ready.replicas[1].resp.parse().unwrap());
+    let mut client = Redis::connect(ready.replicas[1].resp.parse().unwrap());
     assert_eq!(client.call(&["SET", "k", "v"]), "+OK");
 
     let victim = ready.replicas[2].pid.expect("the replica is running");
@@ -194,7 +156,7 @@ fn ready_file_tracks_replicas() {
     wait_for("the ready file to show the dead replica", || {
         read().filter(|ready| ready.replicas[2].pid.is_none())
     });
-    assert_eq!(client.call(&["GET", "k"]), "v", "two of three go on");
+    assert_eq!(client.call(&["GET", "k"]), "v", "two of three replicas still serve");
 
     let pid = cluster.0.id();
     let others = children(pid);
@@ -214,19 +176,16 @@ fn supervisor_restarts_dead_replica() {
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("data");
     let flags = ["--restart-after-ms", "1", "--data-dir", data.to_str().unwrap()];
-    let (cluster, file) = Supervisor::cluster(&flags, temp.path());
-    let ready: ReadyFile = wait_for("the ready file", || {
-        Some(serde_json::from_str(&std::fs::read_to_string(&file).ok()?).unwrap())
-    });
+    let (cluster, file) = supervisor(&flags, temp.path(), Stdio::null());
+    let ready = wait_for("the ready file", || read_ready_file(&file));
     let log = data.join("replica-1.log");
     let length = std::fs::metadata(&log).unwrap().len();
     signal(ready.replicas[1].pid.unwrap(), libc::SIGKILL);
     // The new process logs its start before it rejoins.
-    wait_for("the restart", || (std::fs::metadata(&log).unwrap().len() > length).then_some(()));
-    let mut client = crate::common::Redis::connect(ready.replicas[0].resp.parse().unwrap());
+    wait_until("the restart", || std::fs::metadata(&log).unwrap().len() > length);
+    let mut client = Redis::connect(ready.replicas[0].resp.parse().unwrap());
     assert_eq!(client.call(&["SET", "k", "v"]), "+OK");
-    signal(cluster.0.id(), libc::SIGTERM);
-    assert_eq!(cluster.exit_code(), Some(0));
+    cluster.terminate();
     assert!(data.join("cluster.toml").exists(), "a directory that was given stays");
 }
 
@@ -234,14 +193,14 @@ fn supervisor_restarts_dead_replica() {
 #[test]
 fn cluster_keeps_edited_config_and_reports_stopped_replica() {
     let temp = tempfile::tempdir().unwrap();
-    let [data, log] = ["data", "said"].map(|name| temp.path().join(name));
+    let [data, log] = ["data", "log"].map(|name| temp.path().join(name));
     let file = data.join("cluster.toml");
     let start = |durability: &str| {
         let flags = ["--durability", durability, "--data-dir", data.to_str().unwrap()];
-        Supervisor::cluster_with_log(&flags, temp.path(), &log)
+        supervisor(&flags, temp.path(), File::create(&log).unwrap())
     };
-    let (cluster, ready) = start("disk");
-    wait_for("the ready file", || ready.exists().then_some(()));
+    let (mut cluster, ready) = start("disk");
+    wait_until("the ready file", || ready.exists());
     signal(cluster.0.id(), libc::SIGINT);
     assert_eq!(cluster.exit_code(), Some(0));
 
@@ -249,21 +208,19 @@ fn cluster_keeps_edited_config_and_reports_stopped_replica() {
     let edited = written.replace("leader_timeout_ms = 300", "leader_timeout_ms = 700 # a slow host");
     assert_ne!(edited, written);
     std::fs::write(&file, &edited).unwrap();
-    assert_eq!(start("memory").0.exit_code(), Some(1), "the directory is of another durability");
+    assert_eq!(start("memory").0.exit_code(), Some(1), "the directory has another durability");
     assert_eq!(std::fs::read_to_string(&file).unwrap(), edited);
     let (_cluster, ready) = start("disk");
-    let ready: ReadyFile = wait_for("the ready file", || {
-        Some(serde_json::from_str(&std::fs::read_to_string(&ready).ok()?).unwrap())
-    });
+    let ready = wait_for("the ready file", || read_ready_file(&ready));
     assert_eq!(std::fs::read_to_string(&file).unwrap(), edited);
 
     let [config, netns] = [&file, &ready.client_netns].map(|path| path.to_str().unwrap());
     let output = run(&["stop", "--id", "2", "--config", config, "--netns", netns]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     let advice = format!("cluster --rolling-restart --data-dir {}", data.display());
-    wait_for("the advice", || {
+    wait_until("the advice", || {
         let log = std::fs::read_to_string(&log).unwrap();
-        (log.contains("Replica 2 stays down") && log.contains(&advice)).then_some(())
+        log.contains("Replica 2 stays down") && log.contains(&advice)
     });
 }
 
@@ -281,18 +238,10 @@ fn loopback_cluster_restarts_with_its_data() {
 #[cfg(feature = "ebpf")]
 #[test]
 fn pinned_logs_survive_cluster_shutdown() {
-    if !privileged("pinned_logs_survive_cluster_shutdown") {
-        return;
-    }
+    require_root!();
     let temp = tempfile::tempdir().unwrap();
-    let (durability, backend) = (Durability::Process, paxos_demo::cli::BackendChoice::Ebpf);
-    let spec = || Spec {
-        durability,
-        backend,
-        loopback: false,
-        data_dir: Some(temp.path().to_owned()),
-        ..loopback(3)
-    };
+    let (durability, backend) = (Durability::Process, BackendChoice::Ebpf);
+    let spec = || Spec { durability, data_dir: Some(temp.path().to_owned()), ..virtual_hosts(3, backend) };
     let mut cluster = start(spec());
     cluster.client().unwrap().put(b"k", b"v").unwrap();
     (0..3).for_each(|id| cluster.kill(id).unwrap());
@@ -306,10 +255,9 @@ fn manual_rolling_restart_loses_nothing() {
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("data");
     let flags = ["--restart-after-ms", "1", "--data-dir", data.to_str().unwrap()];
-    let (cluster, file) = Supervisor::cluster(&flags, temp.path());
-    let ready = || serde_json::from_str::<ReadyFile>(&std::fs::read_to_string(&file).ok()?).ok();
-    let all = wait_for("the ready file", ready);
-    let mut client = crate::common::Redis::connect(all.replicas[0].resp.parse().unwrap());
+    let (cluster, file) = supervisor(&flags, temp.path(), Stdio::null());
+    let all = wait_for("the ready file", || read_ready_file(&file));
+    let mut client = Redis::connect(all.replicas[0].resp.parse().unwrap());
     let value = "v".repeat(10_000);
     for key in 0..500 {
         assert_eq!(client.call(&["SET", &key.to_string(), &value]), "+OK");
@@ -320,11 +268,11 @@ fn manual_rolling_restart_loses_nothing() {
     for replica in &all.replicas {
         let pid = replica.pid.expect("the replica is running");
         signal(pid, libc::SIGTERM);
-        wait_for("the replica to exit", || (!alive(pid)).then_some(()));
+        wait_until("the replica to exit", || !alive(pid));
         let safe = run(&status);
         assert_eq!(safe.status.code(), Some(0), "{}{}", stdout(&safe), stderr(&safe));
     }
-    let mut client = crate::common::Redis::connect(all.replicas[0].resp.parse().unwrap());
+    let mut client = Redis::connect(all.replicas[0].resp.parse().unwrap());
     for key in 0..500 {
         assert_eq!(client.call(&["GET", &key.to_string()]), value, "{key}");
     }
@@ -333,15 +281,9 @@ fn manual_rolling_restart_loses_nothing() {
 
 #[test]
 fn cluster_serves_over_ipv6() {
-    if !privileged("cluster_serves_over_ipv6") {
-        return;
-    }
-    for backend in ["auto", "udp"] {
-        let mut spec = loopback(3);
-        spec.loopback = false;
-        spec.family = electrode::fabric::Family::V6;
-        spec.backend = clap::ValueEnum::from_str(backend, false).unwrap();
-        let cluster = start(spec);
+    require_root!();
+    for backend in [BackendChoice::Auto, BackendChoice::Udp] {
+        let cluster = start(Spec { family: electrode::fabric::Family::V6, ..virtual_hosts(3, backend) });
         assert!(cluster.config().is_ipv6());
         let mut client = cluster.client().unwrap();
         let room = message::part_bytes_max(cluster.config().payload_bytes_max as usize);
@@ -356,13 +298,13 @@ fn cluster_serves_over_ipv6() {
 #[test]
 fn killing_the_supervisor_ends_its_replicas() {
     let temp = tempfile::tempdir().unwrap();
-    let (cluster, file) = Supervisor::cluster(&[], temp.path());
-    wait_for("the ready file", || file.exists().then_some(()));
+    let (cluster, file) = supervisor(&[], temp.path(), Stdio::null());
+    wait_until("the ready file", || file.exists());
     let replicas = children(cluster.0.id());
     assert_eq!(replicas.len(), 3);
     signal(cluster.0.id(), libc::SIGKILL);
     drop(cluster);
-    wait_for("the replicas to exit", || replicas.iter().all(|pid| !alive(*pid)).then_some(()));
+    wait_until("the replicas to exit", || replicas.iter().all(|pid| !alive(*pid)));
 }
 
 #[test]
@@ -382,11 +324,7 @@ fn check_validates_config_for_this_host() {
     group.key_file = Some("keys.toml".into());
     group.save(&file).unwrap();
     let check = || run(&["check", file.to_str().unwrap()]);
-    let refused = |expected: &str| {
-        let output = check();
-        assert_eq!(output.status.code(), Some(1), "{}", stdout(&output));
-        assert!(stderr(&output).contains(expected), "{}", stderr(&output));
-    };
+    let refused = |expected: &str| assert_exit(&check(), 1, expected);
     refused("cannot read the key file");
     assert!(run(&["key", "new", keys.to_str().unwrap()]).status.success());
     refused("cannot bind");
@@ -426,8 +364,7 @@ fn file_as_data_directory_is_rejected() {
     for dir in [&file, &file.join("data")] {
         let arguments = ["replica", "--bootstrap", "--id", "0", "--config", config.to_str().unwrap()];
         let output = run(&[&arguments[..], &["--data-dir", dir.to_str().unwrap()]].concat());
-        assert_eq!(output.status.code(), Some(1));
-        assert!(stderr(&output).contains(&format!("{} is a file", file.display())), "{}", stderr(&output));
+        assert_exit(&output, 1, &format!("{} is a file", file.display()));
     }
 }
 
@@ -439,7 +376,7 @@ fn files_are_validated_before_the_endpoint_is_opened() {
     let [config, data, missing, socket] = ["cluster.toml", "data", "missing/file", "redis.sock"].map(path);
     let taken = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap();
-    paxos_demo::config::ClusterConfig::new(1, vec![address]).save(config.as_ref()).unwrap();
+    ClusterConfig::new(1, vec![address]).save(config.as_ref()).unwrap();
     let fail = |options: &[&str]| {
         let replica = ["replica", "--bootstrap", "--id", "0", "--config", &config, "--data-dir", &data];
         let output = run(&[&replica, options].concat());
@@ -469,10 +406,6 @@ fn port_in_use_gives_advice() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     let output = run(&["cluster", "--replicas", "1", "--backend", "udp", "--resp-port", &port]);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(
-        stderr(&output).contains(&port) && stderr(&output).contains("--resp-port"),
-        "{}",
-        stderr(&output)
-    );
+    assert_exit(&output, 1, &port);
+    assert_exit(&output, 1, "--resp-port");
 }

@@ -1,7 +1,6 @@
 //! Reads with and without leader leases.
 
-use crate::common::network::statuses;
-use crate::common::{loopback, start, without_retries};
+use crate::harness::*;
 
 /// How many of 1000 reads the leader serves under its lease.
 fn lease_reads(read_leases: bool) -> u64 {

@@ -1,20 +1,19 @@
-//! `paxos-demo reload`, which reports each replica's result.
+//! Reloading cluster.toml with `paxos-demo reload` and with SIGHUP.
 
-use std::process::Command;
+use crate::harness::*;
 
 #[test]
 fn reload_applies_all_settings_or_none() {
-    let mut cluster = crate::common::start(crate::common::loopback(3));
+    let mut cluster = start(loopback(3));
     let file = cluster.config_path();
     let text = std::fs::read_to_string(&file).unwrap();
     let reload = |lines: &str, flags: &[&str]| {
         std::fs::write(&file, format!("{lines}\n{text}")).unwrap();
-        let mut command = Command::new(crate::common::program());
-        let output = command.arg("reload").arg("--config").arg(&file).args(flags).output().unwrap();
-        (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+        let output = cli("reload --config").arg(&file).args(flags).output().unwrap();
+        (output.status.code().unwrap(), all_output(&output))
     };
     let limits = || -> Vec<_> {
-        let statuses = cluster.statuses(crate::common::TIMEOUT).unwrap();
+        let statuses = cluster.statuses(TIMEOUT).unwrap();
         statuses.iter().flatten().map(|status| status.replica.state_bytes_max).collect()
     };
 
@@ -42,11 +41,10 @@ fn reload_applies_all_settings_or_none() {
 
     let other = file.with_file_name("other.toml");
     std::fs::write(&other, format!("log_level = 'warn'\n{text}")).unwrap();
-    let printed =
-        crate::common::stderr(&crate::common::run(&["reload", "--config", other.to_str().unwrap()]));
+    let printed = stderr(&run(&["reload", "--config", other.to_str().unwrap()]));
     assert!(printed.contains("cluster.toml, which has different contents"), "{printed}");
 
-    crate::common::signal(cluster.pid(2).unwrap(), libc::SIGSTOP);
+    signal(cluster.pid(2).unwrap(), libc::SIGSTOP);
     let (code, printed) = reload("", &[]);
     assert!(code == 1 && printed.contains("replica 2 runs here but does not respond"), "{printed}");
     cluster.kill(2).unwrap();
@@ -54,4 +52,21 @@ fn reload_applies_all_settings_or_none() {
     assert!(code == 1 && printed.contains("no replica 2 on this machine responds"), "{printed}");
     let (code, printed) = reload("", &[]);
     assert!(code == 0 && printed.contains("(remote or unreachable): 2."), "{printed}");
+}
+
+#[test]
+fn log_level_is_reloaded() {
+    let cluster = start(loopback(1));
+    let text = std::fs::read_to_string(cluster.config_path()).unwrap();
+    let reload = |lines: &str| {
+        std::fs::write(cluster.config_path(), format!("{lines}\n{text}")).unwrap();
+        signal(cluster.pid(0).unwrap(), libc::SIGHUP);
+    };
+    reload("log_level = 'warn'\nstate_bytes_max = 5000000");
+    wait_until("the new limit", || statuses(&cluster)[0].replica.state_bytes_max == Some(5_000_000));
+    reload("log_level = 'loud'");
+    wait_for_log(&cluster, 0, "unknown variant `loud`");
+    assert!(!replica_log(&cluster, 0).contains("reloaded cluster.toml"));
+    reload("");
+    wait_for_log(&cluster, 0, "reloaded cluster.toml: log_level = \"info\"");
 }

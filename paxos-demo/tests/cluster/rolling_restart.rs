@@ -2,18 +2,16 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::common::{StopOnDrop, TIMEOUT, free_ports, program, signal, wait_for};
 use electrode::fabric::NetNs;
-use paxos_demo::client::Client;
 use paxos_demo::cluster::ready::ReadyFile;
-use paxos_demo::config::ClusterConfig;
 use paxos_demo::session::Group;
-use paxos_demo::status::RoleName;
 use tempfile::TempDir;
+
+use crate::harness::*;
 
 /// A `paxos-demo cluster` that was started through a symlink, which the test can replace.
 struct Site {
@@ -51,11 +49,8 @@ impl Site {
     }
 
     fn restart_command(&self) -> Command {
-        let mut command = Command::new(program());
-        command
-            .args(["cluster", "--rolling-restart", "--data-dir"])
-            .arg(self.path("data"))
-            .stdin(Stdio::null());
+        let mut command = cli("cluster --rolling-restart --data-dir");
+        command.arg(self.path("data"));
         command
     }
 
@@ -68,7 +63,7 @@ impl Site {
 
     fn pids(&self) -> Vec<u32> {
         let statuses = self.client().statuses(TIMEOUT).unwrap();
-        statuses.into_iter().map(|status| status.expect("all answer").node.pid).collect()
+        statuses.into_iter().map(|status| status.expect("all replicas respond").node.pid).collect()
     }
 }
 
@@ -82,10 +77,6 @@ impl Drop for Site {
 /// Executables are written by a child process. Another test's fork could inherit a writable descriptor and cause `ETXTBSY`.
 fn sh(script: &str, arguments: &[&Path]) {
     assert!(Command::new("sh").args(["-c", script, "sh"]).args(arguments).status().unwrap().success());
-}
-
-fn all_output(output: &Output) -> String {
-    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
 }
 
 /// Uses `memory` mode, where only the processes hold the state.
@@ -173,7 +164,7 @@ fn broken_binary_does_not_stop_cluster() {
     assert_eq!(broken.status.code(), Some(1));
     assert!(all_output(&broken).contains("exits repeatedly; its log:\n"), "{}", all_output(&broken));
     assert!(all_output(&broken).contains("it is broken"), "{}", all_output(&broken));
-    assert_eq!(client.get(b"k").unwrap().as_deref(), Some(&b"v"[..]), "the others go on");
+    assert_eq!(client.get(b"k").unwrap().as_deref(), Some(&b"v"[..]), "the other replicas still serve");
 
     site.install("");
     let fixed = site.restart_command().output().unwrap();

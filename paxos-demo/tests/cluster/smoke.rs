@@ -2,20 +2,14 @@
 //! `scripts/test --full` also measures the speedup.
 #![cfg(feature = "ebpf")]
 
-use paxos_demo::cli::BackendChoice;
-use paxos_demo::cluster::Spec;
-
-use crate::common::network::{count, leader, statuses};
-use crate::common::{privileged, program, start, wait_for, without_retries};
+use crate::harness::*;
 
 const WRITES: u64 = 500;
 
 #[test]
 fn every_write_uses_all_offloads() {
-    if !privileged("every_write_uses_all_offloads") {
-        return;
-    }
-    let spec = Spec { program: program(), backend: BackendChoice::Ebpf, ..Spec::new(5).unwrap() };
+    require_root!();
+    let spec = virtual_hosts(5, BackendChoice::Ebpf);
     let cluster = start(without_retries(spec));
     let (leader, mut client) = (leader(&cluster), cluster.client().unwrap());
     let settled = || {

@@ -4,14 +4,11 @@
 use std::process;
 use std::time::Duration;
 
-use crate::common::{alive, children, privileged, program, signal, wait_for, with_long_timeouts};
 use clap::Parser;
 use electrode::fabric::LinkFaults;
 use electrode::inspect::{ObjectKind, still_loaded};
-use electrode_testkit::by_tier;
 use paxos_demo::bench::progress::Progress;
-use paxos_demo::cli::{BackendChoice, Cli, Command, SoakArgs};
-use paxos_demo::cluster::{Cluster, Spec};
+use paxos_demo::cli::{Cli, Command, SoakArgs};
 use paxos_demo::measure::process_cpu;
 use paxos_demo::report::Host;
 use paxos_demo::soak;
@@ -19,30 +16,17 @@ use paxos_demo::soak::accounting::{Equation, balance};
 use paxos_demo::soak::cut::Cut;
 use paxos_demo::soak::leftovers::Resources;
 use paxos_demo::soak::sample::Usage;
-use paxos_demo::stop::Stop;
+
+use crate::harness::*;
 
 /// Runs the command, asserts success and returns its report.
 fn run_soak(options: &[&str]) -> serde_json::Value {
-    let directory = tempfile::tempdir().unwrap();
-    let json = directory.path().join("soak.json");
-    let output = process::Command::new(program())
-        .args(["soak", "--replicas", "3", "--clients", "16", "--json"])
-        .arg(&json)
-        .args(options)
-        .env("ELECTRODE_COMMIT", "abcdef")
-        .output()
-        .unwrap();
-    let text =
-        [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
-    assert!(output.status.success(), "{text}");
-    serde_json::from_str(&std::fs::read_to_string(json).unwrap()).unwrap()
+    json_report(cli("soak --replicas 3 --clients 16").args(options).env("ELECTRODE_COMMIT", "abcdef")).0
 }
 
 #[test]
 fn short_soak_has_no_findings() {
-    if !privileged("short_soak_has_no_findings") {
-        return;
-    }
+    require_root!();
     for (options, equations) in [
         (&["--backend", "ebpf", "--seconds", "2"][..], 3 * 6 + 5),
         (&["--backend", "ebpf", "--batch", "1", "--authentication", "on", "--seconds", "2"], 3 * 6 + 5),
@@ -56,7 +40,10 @@ fn short_soak_has_no_findings() {
         assert!(report["requests"].as_u64().unwrap() > 0);
         assert_eq!(report["equations"].as_array().unwrap().len(), equations);
         let held = report["held"].as_array().unwrap();
-        assert!(held.len() == 3 && held.iter().all(|of| of.as_array().unwrap().len() > 1), "{held:?}");
+        assert!(
+            held.len() == 3 && held.iter().all(|samples| samples.as_array().unwrap().len() > 1),
+            "{held:?}"
+        );
     }
 }
 
@@ -68,7 +55,7 @@ const MESSAGES: &str = "every message between members was read";
 fn equations_with_lossy_link(backend: BackendChoice, from: usize, to: usize) -> Vec<Equation> {
     let stop = Stop::default();
     // After a view change, the link would carry other kinds of packets.
-    let spec = with_long_timeouts(Spec { backend, program: program(), ..Spec::new(3).unwrap() });
+    let spec = with_long_timeouts(virtual_hosts(3, backend));
     let mut cluster = soak::start(spec, &stop).unwrap();
     let faults = cluster.fabric().unwrap().faults().unwrap();
     let before = Cut::take(&cluster, &stop).unwrap();
@@ -96,9 +83,7 @@ fn violated(equations: &[Equation]) -> Vec<&str> {
 
 #[test]
 fn uncounted_packet_loss_is_detected() {
-    if !privileged("uncounted_packet_loss_is_detected") {
-        return;
-    }
+    require_root!();
     for backend in [BackendChoice::Ebpf, BackendChoice::Udp] {
         // The link may also lose other messages, so further equations may fail.
         let equations = equations_with_lossy_link(backend, 0, 1);
@@ -149,20 +134,16 @@ impl Soaked {
 
 #[test]
 fn samples_are_kept_when_accounting_fails() {
-    if !privileged("samples_are_kept_when_accounting_fails") {
-        return;
-    }
+    require_root!();
     let mut soaked = Soaked::run(0.2, |_| {});
     signal(soaked.cluster.pid(2).unwrap(), libc::SIGKILL);
-    wait_for("the replica to exit", || soaked.cluster.has_ended(2).then_some(()));
+    wait_until("the replica to exit", || soaked.cluster.has_ended(2));
     assert!(soaked.report().held.iter().all(|held| !held.is_empty()));
 }
 
 #[test]
 fn samples_are_kept_when_replica_dies_under_load() {
-    if !privileged("samples_are_kept_when_replica_dies_under_load") {
-        return;
-    }
+    require_root!();
     // A busy machine can delay the first sample, so retry with later kills. Each kill falls between two
     // samples, which are one second apart.
     for seconds in [2.5, 4.5, 8.5, 16.5, 32.5] {
@@ -181,9 +162,7 @@ fn samples_are_kept_when_replica_dies_under_load() {
 
 #[test]
 fn interrupted_soak_cleans_up() {
-    if !privileged("interrupted_soak_cleans_up") {
-        return;
-    }
+    require_root!();
     // Interrupt it during startup and under load.
     for cpu_time in [Duration::ZERO, Duration::from_millis(by_tier(300, 700))] {
         let temp = tempfile::tempdir().unwrap();
@@ -205,7 +184,7 @@ fn interrupted_soak_cleans_up() {
         assert!(cpu_time.is_zero() || held.iter().all(|held| !held.maps.is_empty()), "{held:?}");
         signal(soak.id(), libc::SIGINT);
         let output = soak.wait_with_output().unwrap();
-        let error = String::from_utf8_lossy(&output.stderr);
+        let error = stderr(&output);
         assert_eq!(output.status.code(), Some(1), "{error}");
         assert!(error.contains("interrupted; all temporary resources were removed"), "{error}");
         assert!(replicas.iter().all(|pid| !alive(*pid)));
@@ -214,19 +193,17 @@ fn interrupted_soak_cleans_up() {
             0,
             "no files and no partial report are left"
         );
-        wait_for("the maps to be freed", || {
+        wait_until("the maps to be freed", || {
             let maps = held.iter().flat_map(|held| held.maps.iter().copied());
-            still_loaded(ObjectKind::Map, maps).unwrap().is_empty().then_some(())
+            still_loaded(ObjectKind::Map, maps).unwrap().is_empty()
         });
     }
 }
 
 #[test]
 fn leftover_resources_are_detected() {
-    if !privileged("leftover_resources_are_detected") {
-        return;
-    }
-    let spec = Spec { backend: BackendChoice::Ebpf, program: program(), ..Spec::new(3).unwrap() };
+    require_root!();
+    let spec = virtual_hosts(3, BackendChoice::Ebpf);
     let cluster = soak::start(spec, &Stop::default()).unwrap();
     let held: Vec<_> = (0..3).map(|id| Usage::read(cluster.pid(id).unwrap()).unwrap()).collect();
     for held in &held {

@@ -3,28 +3,22 @@
 use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::net::{TcpStream, UdpSocket};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
-use crate::common::{TIMEOUT, alive, loopback, privileged, program, signal, start, wait_for};
 use electrode::fabric::{Fabric, FabricConfig};
 use electrode::types::{ReplicaSet, View};
 use electrode::wire::Origin;
-use electrode_testkit::by_tier;
-use paxos_demo::cluster::Cluster;
-use paxos_demo::config::{ClusterConfig, Durability};
 use paxos_demo::message::{self, Packet};
 use paxos_demo::session::Group;
-use paxos_demo::stop::Stop;
 use zerocopy::IntoBytes;
+
+use crate::harness::*;
 
 /// Returns the exit code and the combined stdout and stderr.
 fn stop(config: &Path, id: usize, flags: &[&str]) -> (Option<i32>, String) {
-    let mut command = Command::new(program());
-    command.arg("stop").arg("--config").arg(config).args(["--id", &id.to_string()]).args(flags);
-    let output = command.stdin(Stdio::null()).output().unwrap();
-    let text = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap()).concat();
-    (output.status.code(), text)
+    let output = cli(&format!("stop --id {id} --config")).arg(config).args(flags).output().unwrap();
+    (output.status.code(), all_output(&output))
 }
 
 /// Answers status requests as replica 0 with the given `pid` while `command` runs. Expects it to fail, and returns its output.
@@ -62,24 +56,6 @@ fn with_fake_replica(
     });
     assert_eq!(code, Some(1), "{text}");
     text
-}
-
-/// An unrelated process. Dropping it asserts that it was not killed.
-struct Bystander(Child);
-
-impl Bystander {
-    fn new() -> Self {
-        Self(Command::new("sleep").arg("600").spawn().unwrap())
-    }
-}
-
-impl Drop for Bystander {
-    fn drop(&mut self) {
-        let ended = self.0.try_wait();
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-        assert!(std::thread::panicking() || ended.unwrap().is_none(), "it was signalled");
-    }
 }
 
 /// `--wait safe` succeeds, whereas a plain `status` fails because of the unreachable replica.
@@ -143,7 +119,7 @@ fn hung_replica_is_reported() {
     }
     signal(pid, libc::SIGTERM);
     signal(pid, libc::SIGCONT);
-    wait_for("the replica to exit", || cluster.has_ended(0).then_some(()));
+    wait_until("the replica to exit", || cluster.has_ended(0));
 }
 
 /// A pending shutdown must be cancellable, because another replica may stop at the same time.
@@ -154,13 +130,10 @@ fn delayed_shutdown_can_be_cancelled() {
     cluster.kill(0).unwrap();
     let pid = cluster.pid(1).unwrap();
     signal(pid, libc::SIGTERM);
-    let has_logged =
-        |cluster: &Cluster, what: &str| cluster.log_tail(1).unwrap().contains(what).then_some(());
-    wait_for("the reason", || has_logged(&cluster, "delaying shutdown because replica 0 does not respond"));
+    wait_for_log(&cluster, 1, "delaying shutdown because replica 0 does not respond");
     signal(pid, libc::SIGURG);
-    wait_for("the cancellation", || has_logged(&cluster, "not stopping"));
-    cluster.restart(0).unwrap();
-    cluster.await_ready(TIMEOUT, &Stop::default()).unwrap();
+    wait_for_log(&cluster, 1, "not stopping");
+    restart(&mut cluster, 0);
     assert_eq!(cluster.client().unwrap().get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
     assert_eq!(stop(&cluster.config_path(), 1, &[]).0, Some(0));
 }
@@ -172,32 +145,21 @@ fn only_one_of_two_concurrent_stops_succeeds() {
     cluster.client().unwrap().put(b"k", b"v").unwrap();
     for _ in 0..by_tier(1, 3) {
         let results = std::thread::scope(|scope| {
-            [1, 2]
-                .map(|id| {
-                    scope.spawn({
-                        let config = &config;
-                        move || stop(config, id, &[])
-                    })
-                })
-                .map(|s| s.join().unwrap())
+            let config = &config;
+            [1, 2].map(|id| scope.spawn(move || stop(config, id, &[]))).map(|thread| thread.join().unwrap())
         });
         let stopped = results.iter().filter(|(code, _)| *code == Some(0)).count();
         assert_eq!(stopped, 1, "{results:?}");
         assert_eq!(cluster.client().unwrap().get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
         let gone = if results[0].0 == Some(0) { 1 } else { 2 };
         assert!(cluster.has_ended(gone));
-        // `Cluster` restarts only replicas that it has killed.
-        cluster.kill(gone).unwrap();
-        cluster.restart(gone).unwrap();
-        cluster.await_ready(TIMEOUT, &Stop::default()).unwrap();
+        restart(&mut cluster, gone);
     }
 }
 
 #[test]
 fn disk_mode_allows_any_stop() {
-    let mut spec = loopback(3);
-    spec.durability = Durability::Disk;
-    let mut cluster = start(spec);
+    let mut cluster = start(Spec { durability: Durability::Disk, ..loopback(3) });
     for (id, unavailable) in [(2, false), (1, true), (0, true)] {
         let (code, text) = stop(&cluster.config_path(), id, &[]);
         assert_eq!((code, text.contains("The group is unavailable")), (Some(0), unavailable), "{text}");
@@ -215,7 +177,7 @@ fn unrelated_process_is_not_signalled() {
         ClusterConfig::new(1, vec![socket.local_addr().unwrap()]).save(&config).unwrap();
         socket
     };
-    let bystander = Bystander::new();
+    let mut bystander = KillOnDrop(Command::new("sleep").arg("600").spawn().unwrap());
     let text = with_fake_replica(socket(), &config, bystander.0.id(), || stop(&config, 0, &["--force"]));
     assert!(text.contains("does not run here") && text.contains("on the replica's host"), "{text}");
     let text = with_fake_replica(socket(), &config, u32::MAX, || stop(&config, 0, &["--force"]));
@@ -223,16 +185,13 @@ fn unrelated_process_is_not_signalled() {
     // The test process owns the socket, but is not a replica.
     let text = with_fake_replica(socket(), &config, std::process::id(), || stop(&config, 0, &["--force"]));
     assert!(text.contains("not `paxos-demo replica`"), "{text}");
+    assert!(!bystander.has_exited());
 }
 
 #[test]
 fn replica_in_another_namespace_is_not_signalled() {
-    if !privileged("replica_in_another_namespace_is_not_signalled") {
-        return;
-    }
-    let mut spec = loopback(3);
-    spec.loopback = false;
-    let mut cluster = start(spec);
+    require_root!();
+    let mut cluster = start(Spec { loopback: false, ..loopback(3) });
     let config = cluster.config_path();
     let fabric = Fabric::new(FabricConfig { hosts: 2, ..FabricConfig::default() }).unwrap();
     let host = fabric.host(0).netns();
@@ -253,9 +212,7 @@ fn replica_in_another_namespace_is_not_signalled() {
 /// Otherwise a client that retries at another replica would execute it twice.
 #[test]
 fn unanswered_redis_request_is_not_executed_on_shutdown() {
-    let mut spec = loopback(3);
-    spec.resp_port = Some(crate::common::free_ports(3));
-    let mut cluster = start(spec);
+    let mut cluster = start(Spec { resp_port: Some(free_ports(3)), ..loopback(3) });
     let mut client = cluster.client().unwrap();
     for id in [1, 0, 2, 1] {
         let address = cluster.resp_address(id).expect("the spec has a Redis port");
@@ -264,7 +221,7 @@ fn unanswered_redis_request_is_not_executed_on_shutdown() {
         let count = |key: &String| {
             let (mut stream, mut line, mut answered) =
                 (BufReader::new(TcpStream::connect(address).unwrap()), String::new(), 0);
-            let incr = crate::common::request(&[b"INCR", key.as_bytes()]);
+            let incr = request(&[b"INCR", key.as_bytes()]);
             while stream.get_mut().write_all(&incr).is_ok()
                 && stream.read_line(&mut line).is_ok_and(|bytes| bytes > 0)
             {
@@ -286,7 +243,6 @@ fn unanswered_redis_request_is_not_executed_on_shutdown() {
                 "replica {id}"
             );
         }
-        cluster.restart(id).unwrap();
-        cluster.await_ready(TIMEOUT, &Stop::default()).unwrap();
+        restart(&mut cluster, id);
     }
 }

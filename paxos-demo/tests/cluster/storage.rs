@@ -8,9 +8,10 @@ use std::process::{Child, Command, Stdio};
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, View};
-use paxos_demo::config::Durability;
 use paxos_demo::log::LogEntry;
 use paxos_demo::storage::{Opened, StorageError, open};
+
+use crate::harness::*;
 
 const DIRECTORY: &str = "ELECTRODE_TEST_STORAGE";
 const KILLS: usize = 20;
@@ -54,10 +55,6 @@ fn child(mut command: Command, name: &str, dir: &Path) -> Child {
         .expect("the test program can be started")
 }
 
-fn this_program() -> PathBuf {
-    std::env::current_exe().expect("this program has a path")
-}
-
 /// Writes a line to the parent, bypassing the test harness's output capture.
 fn report(line: std::fmt::Arguments) {
     writeln!(std::io::stdout(), "{line}").expect("the parent listens");
@@ -69,7 +66,7 @@ pub fn unpadded(segment: &[u8]) -> &[u8] {
 }
 
 #[test]
-#[ignore = "the child of what_was_said_to_be_on_disk_survives_a_kill"]
+#[ignore = "the child of durable_ops_survive_kill"]
 fn child_appends_until_it_is_killed() {
     let dir = PathBuf::from(std::env::var_os(DIRECTORY).expect("started by its parent"));
     let mut opened = open_at(&dir).unwrap();
@@ -109,7 +106,8 @@ fn durable_ops_survive_kill() {
     let dir = tempfile::tempdir().unwrap();
     let (mut durable, mut snapshot, mut view, mut incarnation) = (0, 0, 0, 0);
     for kill in 0..KILLS {
-        let mut child = child(Command::new(this_program()), "child_appends_until_it_is_killed", dir.path());
+        let command = Command::new(std::env::current_exe().unwrap());
+        let mut child = child(command, "child_appends_until_it_is_killed", dir.path());
         let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
         let mut left = fastrand::usize(1..150);
         // Keep reading after the kill, because every line that the child wrote is a promise.
@@ -142,7 +140,7 @@ fn durable_ops_survive_kill() {
 }
 
 #[test]
-#[ignore = "the child of a_full_disk_stops_the_replica_and_loses_nothing"]
+#[ignore = "the child of full_disk_fails_storage_without_data_loss"]
 fn child_fills_the_disk() {
     let dir = PathBuf::from(std::env::var_os(DIRECTORY).expect("started by its parent"));
     let data = dir.join("r0");
@@ -176,20 +174,11 @@ fn child_fills_the_disk() {
 
 #[test]
 fn full_disk_fails_storage_without_data_loss() {
-    if !crate::common::privileged("full_disk_fails_storage_without_data_loss") {
-        return;
-    }
+    require_root!();
     let dir = tempfile::tempdir().unwrap();
-    // A small file system in a mount namespace that ends with the child.
-    let mut command = Command::new("unshare");
-    command
-        .args(["--mount", "--propagation", "private", "sh", "-c"])
-        .arg("mount -t tmpfs -o size=6m none \"$0\" && exec \"$@\"")
-        .arg(dir.path())
-        .arg(this_program());
-    let child = child(command, "child_fills_the_disk", dir.path());
+    let child = child(test_binary_with_tmpfs(dir.path(), "6m"), "child_fills_the_disk", dir.path());
     let output = child.wait_with_output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && stdout.contains("FULL"), "{stdout}");
-    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "the file system was its own");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "the tmpfs was private");
 }

@@ -1,12 +1,12 @@
 //! Errors that abort a benchmark's load.
 
-use crate::common::{TIMEOUT, loopback, signal, start};
 use paxos_demo::bench::BenchError;
 use paxos_demo::bench::progress::Progress;
 use paxos_demo::bench::under_load::{Watch, under_load};
 use paxos_demo::cluster::ClusterError;
-use paxos_demo::stop::Stop;
 use paxos_demo::workload::Load;
+
+use crate::harness::*;
 
 /// Runs `watch` with `groups` groups under load, and returns the expected error.
 fn load_error(

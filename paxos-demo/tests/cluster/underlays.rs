@@ -2,23 +2,14 @@
 //! the kernel lacks its feature. `scripts/kernels` runs kernels that have them all.
 #![cfg(feature = "ebpf")]
 
-use crate::common::network::{
-    count, covers_most_writes, interface_detecting_program, ip, leader, statuses, try_ip, under_load,
-    write_and_verify,
-};
-use crate::common::{TIMEOUT, privileged, start, wait_for};
-use paxos_demo::cli::BackendChoice;
-use paxos_demo::cluster::{Cluster, Spec};
-use paxos_demo::status::RoleName;
-use paxos_demo::stop::Stop;
+use crate::harness::*;
 
 const MEMBERS: usize = 3;
 
 fn group() -> (tempfile::TempDir, Cluster) {
     let temp = tempfile::tempdir().unwrap();
-    let mut spec = Spec::new(MEMBERS).unwrap();
-    (spec.program, spec.backend) = (interface_detecting_program(temp.path()), BackendChoice::Ebpf);
-    let cluster = start(spec);
+    let program = interface_detecting_program(temp.path());
+    let cluster = start(Spec { program, ..virtual_hosts(MEMBERS, BackendChoice::Ebpf) });
     write_and_verify(&cluster, &mut cluster.client().unwrap(), 1);
     (temp, cluster)
 }
@@ -28,31 +19,14 @@ fn fail_over_under_load(cluster: &mut Cluster) {
     under_load(cluster.client().unwrap(), || {
         let dead = leader(cluster);
         cluster.kill(dead).unwrap();
-        wait_for("another leader", || {
-            let all = cluster.statuses(std::time::Duration::from_millis(500)).unwrap();
-            all.iter().flatten().any(|status| status.replica.role == RoleName::Leader).then_some(())
-        });
-        cluster.restart(dead).unwrap();
-        cluster.await_ready(TIMEOUT, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
-    });
-}
-
-/// Waits until writes are broadcast and acknowledged in the kernel.
-fn wait_for_fast_path(cluster: &Cluster) {
-    let mut client = cluster.client().unwrap();
-    let copies = || statuses(cluster).iter().map(|status| count(status, "clone_sent")).sum::<u64>();
-    wait_for("the fast path", || {
-        let before = copies();
-        let acks = write_and_verify(cluster, &mut client, 2);
-        (covers_most_writes(acks) && covers_most_writes(copies() - before)).then_some(())
+        wait_for("another leader", || poll_leader(cluster));
+        restart(cluster, dead);
     });
 }
 
 /// Creates the interface `upper` with the given `ip` commands, and moves every host's address to it while the group runs.
-fn move_to_interface(test: &str, ip_commands: &[&str]) {
-    if !privileged(test) {
-        return;
-    }
+fn move_to_interface(ip_commands: &[&str]) {
+    require_root!();
     let (_temp, mut cluster) = group();
     // The last host runs the clients.
     for host in 0..=MEMBERS {
@@ -66,7 +40,7 @@ fn move_to_interface(test: &str, ip_commands: &[&str]) {
         ip(&cluster, host, "address flush dev eth0");
         ip(&cluster, host, "link set upper up");
         ip(&cluster, host, &format!("address add {addr}/24 dev upper"));
-        let netns = cluster.fabric().unwrap().host(host).netns();
+        let netns = host_netns(&cluster, host);
         netns.run(|| std::fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1")).unwrap().unwrap();
     }
     for host in 0..=MEMBERS {
@@ -75,29 +49,27 @@ fn move_to_interface(test: &str, ip_commands: &[&str]) {
     if electrode::probe::kernel_version().is_none_or(|version| version < electrode::probe::TCX) {
         // Without tcx, the programs move to another interface only on restart.
         for id in 0..MEMBERS {
-            cluster.kill(id).unwrap();
-            cluster.restart(id).unwrap();
-            cluster.await_ready(TIMEOUT, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
+            restart(&mut cluster, id);
         }
     }
-    wait_for_fast_path(&cluster);
+    wait_for_fast_path(&cluster, 2);
     fail_over_under_load(&mut cluster);
-    wait_for_fast_path(&cluster);
+    wait_for_fast_path(&cluster, 2);
 }
 
 #[test]
 fn runs_on_macvlan() {
-    move_to_interface("a_group_on_macvlans", &["link add upper link eth0 type macvlan mode bridge"]);
+    move_to_interface(&["link add upper link eth0 type macvlan mode bridge"]);
 }
 
 #[test]
 fn runs_on_ipvlan() {
-    move_to_interface("a_group_on_ipvlans", &["link add upper link eth0 type ipvlan mode l2"]);
+    move_to_interface(&["link add upper link eth0 type ipvlan mode l2"]);
 }
 
 #[test]
 fn runs_on_vlan() {
-    move_to_interface("runs_on_vlan", &["link add upper link eth0 type vlan id 7"]);
+    move_to_interface(&["link add upper link eth0 type vlan id 7"]);
 }
 
 #[test]
@@ -107,23 +79,21 @@ fn runs_on_bond() {
         "link set eth0 down",
         "link set eth0 master upper",
     ];
-    move_to_interface("a_group_on_bonds", &bond);
+    move_to_interface(&bond);
 }
 
 /// Two of the three members use IPsec between them. The third must stay on the fast path.
 #[test]
 fn runs_with_ipsec() {
-    if !privileged("a_group_with_ipsec") {
-        return;
-    }
+    require_root!();
     let (_temp, mut cluster) = group();
     let first = leader(&cluster);
     let hosts = [first, (first + 1) % MEMBERS];
     let addrs = hosts.map(|host| cluster.config().replicas[host].ip());
     let associations = [(1, addrs), (2, [addrs[1], addrs[0]])];
-    for (host, spi) in hosts.into_iter().flat_map(|host| associations.map(|association| (host, association)))
+    for (host, (spi, [from, to])) in
+        hosts.into_iter().flat_map(|host| associations.map(|association| (host, association)))
     {
-        let (spi, [from, to]) = spi;
         let key = format!("0x{}", "0123456789abcdef".repeat(2) + "01234567");
         let state = format!("xfrm state add src {from} dst {to} proto esp spi {spi} mode transport");
         if let Err(error) = try_ip(&cluster, host, &format!("{state} aead rfc4106(gcm(aes)) {key} 128")) {
@@ -141,7 +111,7 @@ fn runs_with_ipsec() {
     let before = acked(&cluster, without_ipsec);
     write_and_verify(&cluster, &mut cluster.client().unwrap(), 2);
     assert!(
-        acked(&cluster, without_ipsec) >= before + u64::from(crate::common::network::KEYS),
+        acked(&cluster, without_ipsec) >= before + u64::from(VERIFIED_KEYS),
         "the member without IPsec stays on the fast path"
     );
     fail_over_under_load(&mut cluster);
@@ -150,26 +120,20 @@ fn runs_with_ipsec() {
 
 #[test]
 fn state_transfer_is_paced_by_fq() {
-    if !privileged("state_transfer_is_paced_by_fq") {
-        return;
-    }
+    require_root!();
     let (_temp, mut cluster) = group();
     let add_fq = |host| {
-        let mut tc = cluster.fabric().unwrap().host(host).netns().command("tc");
+        let mut tc = host_netns(&cluster, host).command("tc");
         tc.args("qdisc replace dev eth0 root fq".split(' ')).output().unwrap().status.success()
     };
     let has_fq = (0..MEMBERS).all(add_fq);
     let mut client = cluster.client().unwrap();
     (0..200u8).for_each(|key| client.put(&[key], &[key; 10_000]).unwrap());
     let follower = (leader(&cluster) + 1) % MEMBERS;
-    under_load(client, || {
-        cluster.kill(follower).unwrap();
-        cluster.restart(follower).unwrap();
-        cluster.await_ready(TIMEOUT, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
-    });
-    let log = |id| {
-        std::fs::read_to_string(cluster.config_path().with_file_name(format!("replica-{id}.log"))).unwrap()
-    };
-    assert_eq!((0..MEMBERS).any(|id| log(id).contains("paced by the interface's fq")), has_fq);
+    under_load(client, || restart(&mut cluster, follower));
+    assert_eq!(
+        (0..MEMBERS).any(|id| replica_log(&cluster, id).contains("paced by the interface's fq")),
+        has_fq
+    );
     println!("fq: {has_fq}");
 }

@@ -3,25 +3,20 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::time::Duration;
+use std::process::{Command, Output, Stdio};
 
-use crate::common::{privileged, program, start, wait_for};
 use electrode::fabric::{Fabric, FabricConfig, NetNs};
 use electrode::inspect;
 use electrode_testkit::isolated;
-use paxos_demo::cli::{BackendChoice, TcChoice};
-use paxos_demo::cluster::{Cluster, Spec};
-use paxos_demo::config::ClusterConfig;
-use paxos_demo::node::NodeStatus;
-use paxos_demo::status::RoleName;
+use paxos_demo::cli::TcChoice;
+
+use crate::harness::*;
 
 const USER: &str = "nobody";
-const STATUS_TIMEOUT: Duration = Duration::from_millis(200);
 const NO_CAPABILITIES: &str = "0000000000000000";
 
 fn nobody() -> u32 {
-    nix::unistd::User::from_name(USER).unwrap().expect("every system has it").uid.as_raw()
+    nix::unistd::User::from_name(USER).unwrap().expect("the user exists").uid.as_raw()
 }
 
 /// Returns a `/proc` status field for each thread of a process.
@@ -55,20 +50,14 @@ fn mechanisms() -> Vec<TcChoice> {
 }
 
 fn spec(tc: TcChoice) -> Spec {
-    let mut spec = Spec::new(3).unwrap();
-    spec.program = program();
-    spec.backend = BackendChoice::Ebpf;
-    spec.tc = tc;
-    spec.user = Some(USER.to_owned());
-    spec
+    Spec { tc, user: Some(USER.to_owned()), ..virtual_hosts(3, BackendChoice::Ebpf) }
 }
 
 /// Waits for the statuses of `alive` replicas.
 fn statuses(cluster: &Cluster, alive: usize) -> Vec<NodeStatus> {
     wait_for("the live replicas to respond", || {
-        let statuses = cluster.statuses(STATUS_TIMEOUT).unwrap();
-        let answers: Vec<_> = statuses.into_iter().flatten().collect();
-        (answers.len() == alive).then_some(answers)
+        let statuses: Vec<_> = poll_statuses(cluster).into_iter().flatten().collect();
+        (statuses.len() == alive).then_some(statuses)
     })
 }
 
@@ -79,12 +68,6 @@ fn verdicts(statuses: &[NodeStatus], name: &str) -> Vec<u64> {
 /// Returns the number of quorums that the kernel counted, with or without waking the leader.
 fn quorums(statuses: &[NodeStatus]) -> u64 {
     ["pass_quorum", "drop_quorum_quiet"].iter().flat_map(|name| verdicts(statuses, name)).sum()
-}
-
-fn leader(cluster: &Cluster) -> Option<usize> {
-    let statuses = cluster.statuses(STATUS_TIMEOUT).unwrap();
-    let leads = statuses.iter().flatten().filter(|status| status.replica.role == RoleName::Leader);
-    leads.max_by_key(|status| status.replica.view).map(|status| status.replica.id.index())
 }
 
 /// Writes until every live follower's kernel has sent an ack and the leader's has counted a quorum.
@@ -115,7 +98,8 @@ fn attachments_in(netns: &NetNs) -> Vec<String> {
 
 #[test]
 fn unprivileged_replicas_use_fast_path_and_clean_up() {
-    if !isolated() || !privileged("unprivileged_replicas_use_fast_path_and_clean_up") {
+    require_root!();
+    if !isolated() {
         return;
     }
     for tc in mechanisms() {
@@ -126,7 +110,7 @@ fn unprivileged_replicas_use_fast_path_and_clean_up() {
             // A process that starts as root also clears its bounding set.
             assert!(in_all_threads(*pid, "CapBnd").iter().all(|set| set == NO_CAPABILITIES));
         }
-        let host = |id| cluster.fabric().expect("virtual hosts").host(id).netns().path();
+        let host = |id| host_netns(&cluster, id).path();
         let hosts: Vec<_> = (0..3).map(|id| NetNs::open(&host(id)).unwrap()).collect();
         for netns in &hosts {
             let (mechanism, shown) = (tc.as_str(), attachments_in(netns));
@@ -135,20 +119,19 @@ fn unprivileged_replicas_use_fast_path_and_clean_up() {
         commit_through_the_kernel(&cluster, "first", 3);
 
         // Both survivors must freeze, drain and reopen their gates without privileges.
-        let dead = wait_for("a leader", || leader(&cluster));
+        let dead = leader(&cluster);
         cluster.kill(dead).unwrap();
-        wait_for("the killed replica's programs to be detached", || {
-            attachments_in(&hosts[dead]).is_empty().then_some(())
+        wait_until("the killed replica's programs to be detached", || {
+            attachments_in(&hosts[dead]).is_empty()
         });
-        wait_for("another leader", || leader(&cluster).filter(|leader| *leader != dead));
+        wait_for("another leader", || poll_leader(&cluster).filter(|leader| *leader != dead));
         commit_through_the_kernel(&cluster, "second", 2);
 
         for (id, pid) in pids.iter().enumerate().filter(|(id, _)| *id != dead) {
             assert_unprivileged(*pid);
             // SIGTERM would wait for the killed replica to return, to avoid losing the state.
-            // SAFETY: `kill` takes no pointers.
-            assert_eq!(unsafe { libc::kill(*pid as i32, libc::SIGINT) }, 0);
-            wait_for("the replica to exit", || cluster.has_ended(id).then_some(()));
+            signal(*pid, libc::SIGINT);
+            wait_until("the replica to exit", || cluster.has_ended(id));
             assert_eq!(attachments_in(&hosts[id]), [""; 0], "{tc:?}: after a clean shutdown");
         }
     }
@@ -188,12 +171,8 @@ impl Site {
     /// Builds a command that runs `paxos-demo replica` under `setpriv` on host 0.
     fn replica(&self, setpriv: &[&str], data_dir: &Path, flags: &[&str]) -> Command {
         let mut command = self.fabric.host(0).netns().command("setpriv");
-        command.args(setpriv).arg("--").arg(self.path("paxos-demo")).args([
-            "replica",
-            "--id",
-            "0",
-            "--bootstrap",
-        ]);
+        command.args(setpriv).arg("--").arg(self.path("paxos-demo"));
+        command.args(["replica", "--id", "0", "--bootstrap"]);
         command.args(["--backend", "ebpf"]).arg("--config").arg(self.path("cluster.toml"));
         command.arg("--data-dir").arg(data_dir).args(flags).stdin(Stdio::null());
         command
@@ -206,66 +185,37 @@ impl Site {
     }
 }
 
-/// A replica that has opened its endpoint. It is killed on drop.
-struct Running(Child);
-
-impl Running {
-    fn start(mut command: Command) -> Self {
-        let mut running = Self(command.stdout(Stdio::piped()).spawn().unwrap());
-        let mut line = String::new();
-        let mut output = std::io::BufReader::new(running.0.stdout.take().unwrap());
-        std::io::BufRead::read_line(&mut output, &mut line).unwrap();
-        assert!(line.contains("backend ebpf"), "{line}");
-        // The replica logs that line just before it drops its capabilities.
-        wait_for("no capabilities", || {
-            in_all_threads(running.pid(), "CapPrm").iter().all(|set| set == NO_CAPABILITIES).then_some(())
-        });
-        running
-    }
-
-    fn pid(&self) -> u32 {
-        self.0.id()
-    }
-
-    fn terminate(mut self) {
-        // SAFETY: `kill` takes no pointers.
-        assert_eq!(unsafe { libc::kill(self.pid() as i32, libc::SIGTERM) }, 0);
-        assert!(self.0.wait().unwrap().success());
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may have ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Starts a replica, and waits until it has opened its endpoint and dropped its capabilities.
+fn start_replica(mut command: Command) -> KillOnDrop {
+    let mut replica = KillOnDrop(command.stdout(Stdio::piped()).spawn().unwrap());
+    let mut lines = std::io::BufRead::lines(std::io::BufReader::new(replica.0.stdout.take().unwrap()));
+    let line = lines.next().unwrap().unwrap();
+    assert!(line.contains("backend ebpf"), "{line}");
+    wait_until("no capabilities", || {
+        in_all_threads(replica.0.id(), "CapPrm").iter().all(|set| set == NO_CAPABILITIES)
+    });
+    replica
 }
 
 /// A service manager starts the replica as an unprivileged user with ambient capabilities.
 #[test]
 fn ambient_capabilities_are_used_and_dropped() {
-    if !isolated() || !privileged("ambient_capabilities_are_used_and_dropped") {
+    require_root!();
+    if !isolated() {
         return;
     }
     let site = Site::new();
     let uid = nobody();
-    let as_nobody = [
-        "--reuid".to_owned(),
-        uid.to_string(),
-        "--regid".to_owned(),
-        uid.to_string(),
-        "--clear-groups".to_owned(),
-    ];
-    let as_nobody: Vec<&str> = as_nobody.iter().map(String::as_str).collect();
+    let uid_text = uid.to_string();
+    let as_nobody = ["--reuid", &uid_text, "--regid", &uid_text, "--clear-groups"];
     let with = |capabilities: &'static str| {
         [&as_nobody[..], &["--inh-caps", capabilities, "--ambient-caps", capabilities]].concat()
     };
     for tc in mechanisms().into_iter().map(TcChoice::as_str) {
         let data = site.data_dir(tc, uid);
         let all = with("+bpf,+net_admin,+perfmon");
-        let replica = Running::start(site.replica(&all, &data, &["--tc", tc]));
-        assert_unprivileged(replica.pid());
+        let replica = start_replica(site.replica(&all, &data, &["--tc", tc]));
+        assert_unprivileged(replica.0.id());
         replica.terminate();
         assert_eq!(attachments_in(site.fabric.host(0).netns()), [""; 0], "{tc}");
     }
@@ -283,7 +233,8 @@ fn ambient_capabilities_are_used_and_dropped() {
 
 #[test]
 fn directory_of_another_user_is_rejected() {
-    if !isolated() || !privileged("directory_of_another_user_is_rejected") {
+    require_root!();
+    if !isolated() {
         return;
     }
     let site = Site::new();
@@ -300,7 +251,8 @@ fn directory_of_another_user_is_rejected() {
 /// `--user` also sets the real user and the groups if the effective user already matches.
 #[test]
 fn user_flag_sets_real_user_and_groups() {
-    if !isolated() || !privileged("user_flag_sets_real_user_and_groups") {
+    require_root!();
+    if !isolated() {
         return;
     }
     let site = Site::new();
@@ -309,9 +261,9 @@ fn user_flag_sets_real_user_and_groups() {
     // As for a setuid binary, the real user is root and root's groups are inherited.
     let euid = uid.to_string();
     let setpriv = ["--ruid", "0", "--euid", &euid, "--groups", "4,27"];
-    let replica = Running::start(site.replica(&setpriv, &data, &["--user", USER]));
-    assert_unprivileged(replica.pid());
-    for groups in in_all_threads(replica.pid(), "Groups") {
+    let replica = start_replica(site.replica(&setpriv, &data, &["--user", USER]));
+    assert_unprivileged(replica.0.id());
+    for groups in in_all_threads(replica.0.id(), "Groups") {
         assert!(groups.split_whitespace().all(|group| group != "4" && group != "27"), "{groups}");
     }
     replica.terminate();
@@ -322,9 +274,7 @@ fn user_flag_sets_real_user_and_groups() {
 fn chown_rejects_links_and_foreign_files() {
     use std::os::unix::fs::{MetadataExt, symlink};
 
-    if !privileged("chown_rejects_links_and_foreign_files") {
-        return;
-    }
+    require_root!();
     let dir = tempfile::tempdir().unwrap();
     let [created, target, link, hard_link] =
         ["made", "treasure", "link", "twin"].map(|name| dir.path().join(name));
@@ -347,8 +297,7 @@ fn chown_rejects_links_and_foreign_files() {
     std::fs::create_dir(&data).unwrap();
     symlink(&target, data.join("replica-0")).unwrap();
     let spec = Spec { data_dir: Some(data.clone()), backend: BackendChoice::Udp, ..spec(TcChoice::Auto) };
-    let error = Cluster::start(spec, &paxos_demo::stop::Stop::default())
-        .expect_err("replica 0 cannot use its directory");
+    let error = Cluster::start(spec, &Stop::default()).expect_err("replica 0 cannot use its directory");
     assert!(error.to_string().contains("chown"), "{error}");
     assert_eq!(owner(&target), 0);
     assert_eq!(owner(&data.join("replica-1")), nobody());

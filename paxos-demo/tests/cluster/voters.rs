@@ -1,20 +1,11 @@
 //! Adding, promoting, demoting and removing members under load.
 
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
-use std::sync::atomic::AtomicBool;
-use std::time::Duration;
+use std::process::Stdio;
 
-use crate::common::{
-    KillOnDrop, StopOnDrop, TIMEOUT, privileged, program, run, signal, start, stderr, stdout, wait_for,
-    write_until,
-};
-use paxos_demo::cli::BackendChoice;
-use paxos_demo::client::Client;
-use paxos_demo::cluster::{Cluster, Spec};
-use paxos_demo::config::Durability;
 use paxos_demo::session::Group;
-use paxos_demo::status::RoleName;
+
+use crate::harness::*;
 
 /// Runs `paxos-demo member` on the host of replica 0.
 struct Operator {
@@ -24,7 +15,7 @@ struct Operator {
 
 impl Operator {
     fn of(cluster: &Cluster) -> Self {
-        let netns = cluster.fabric().expect("virtual hosts").host(0).netns().path();
+        let netns = host_netns(cluster, 0).path();
         Self { config: cluster.config_path(), netns }
     }
 
@@ -32,7 +23,7 @@ impl Operator {
     fn try_run(&self, request: &[&str]) -> Result<String, String> {
         let (config, netns) = (self.config.to_str().unwrap(), self.netns.to_str().unwrap());
         let output = run(&[&["member", "--config", config, "--netns", netns], request].concat());
-        if output.status.success() { Ok(stdout(&output)) } else { Err(stderr(&output)) }
+        into_result(output)
     }
 
     fn run(&self, request: &[&str]) -> String {
@@ -45,28 +36,17 @@ impl Operator {
     }
 }
 
-fn leader(cluster: &Cluster) -> Option<usize> {
-    let statuses = cluster.statuses(Duration::from_millis(500)).unwrap();
-    let leads = |status: &&paxos_demo::node::NodeStatus| status.replica.role == RoleName::Leader;
-    statuses
-        .iter()
-        .flatten()
-        .filter(leads)
-        .max_by_key(|status| status.replica.view)
-        .map(|s| s.replica.id.index())
+/// Varies the durability with the backend, to cover both without a full matrix.
+fn durability_for(backend: BackendChoice) -> Durability {
+    if backend == BackendChoice::Ebpf { Durability::Memory } else { Durability::Disk }
 }
 
-fn voters_change_under_writes(backend: BackendChoice, durability: Durability) {
-    let mut spec = Spec::new(5).unwrap();
-    (spec.program, spec.backend, spec.durability, spec.observers) = (program(), backend, durability, 2);
-    let mut cluster = start(spec);
+fn voters_change_under_writes(backend: BackendChoice) {
+    let durability = durability_for(backend);
+    let mut cluster = start(Spec { durability, observers: 2, ..virtual_hosts(5, backend) });
     let operator = Operator::of(&cluster);
     assert_eq!(operator.voters(), [0, 1, 2]);
-    let stop = &AtomicBool::new(false);
-    let written = std::thread::scope(|scope| {
-        let stop_writing = StopOnDrop(stop);
-        let client = cluster.client().unwrap();
-        let writer = scope.spawn(move || write_until(stop, client));
+    let written = write_keys_during(cluster.client().unwrap(), || {
         operator.run(&["add", "3", "--dry-run"]);
         assert_eq!(operator.voters(), [0, 1, 2]);
         operator.run(&["add", "3"]);
@@ -78,28 +58,24 @@ fn voters_change_under_writes(backend: BackendChoice, durability: Durability) {
         operator.run(&["remove", "1"]);
         assert_eq!(operator.voters(), [2, 3, 4]);
         assert!(operator.try_run(&["add", "5"]).unwrap_err().contains("there is no replica 5"));
-        drop(stop_writing);
-        writer.join().expect("no request failed")
     });
 
     // The group tolerates the loss of both learners and one voter.
     for id in [0, 1] {
         cluster.kill(id).unwrap();
     }
-    let first = wait_for("a leader", || leader(&cluster));
+    let first = leader(&cluster);
     assert!(first > 1, "replica {first} has no vote");
     cluster.kill(first).unwrap();
     let mut client = cluster.client().unwrap();
-    for key in 0..written {
-        assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&b"written"[..]), "{key}");
-    }
+    assert_keys(&mut client, written);
     // Demoting a second voter would leave no quorum.
-    let second = wait_for("the next leader", || leader(&cluster).filter(|id| *id != first));
+    let second = wait_for("the next leader", || poll_leader(&cluster).filter(|id| *id != first));
     let refused = operator.try_run(&["remove", &second.to_string()]).unwrap_err();
     assert!(refused.contains("bring one back first"), "{refused}");
     cluster.restart(first).unwrap();
     wait_for("the restarted voter", || {
-        let statuses = cluster.statuses(TIMEOUT.min(Duration::from_millis(500))).unwrap();
+        let statuses = poll_statuses(&cluster);
         let restarted = statuses[first].as_ref()?;
         (restarted.replica.role == RoleName::Follower && !restarted.replica.observes).then_some(())
     });
@@ -107,27 +83,12 @@ fn voters_change_under_writes(backend: BackendChoice, durability: Durability) {
     client.put(b"last", b"written").unwrap();
 }
 
-#[test]
-fn voters_change_over_udp() {
-    if privileged("voters_change_over_udp") {
-        voters_change_under_writes(BackendChoice::Udp, Durability::Disk);
-    }
-}
-
-#[cfg(feature = "ebpf")]
-#[test]
-fn voters_change_over_ebpf() {
-    if privileged("voters_change_over_ebpf") {
-        voters_change_under_writes(BackendChoice::Ebpf, Durability::Memory);
-    }
-}
+over_both_backends!(voters_change_under_writes);
 
 /// Two members are added through cluster.toml and SIGHUP, and replace all initial voters without a restart.
-fn new_members_replace_voters(initial: usize, backend: BackendChoice, durability: Durability) {
-    let mut spec = Spec::new(initial).unwrap();
-    (spec.program, spec.backend, spec.durability, spec.authenticated) =
-        (program(), backend, durability, true);
-    let mut cluster = start(spec);
+fn replace_voters(initial: usize, backend: BackendChoice) {
+    let durability = durability_for(backend);
+    let mut cluster = start(Spec { durability, authenticated: true, ..virtual_hosts(initial, backend) });
     let operator = Operator::of(&cluster);
     let (file, mut config) = (cluster.config_path(), cluster.config().clone());
     // Both run on the clients' host. They use UDP, because members that share a host have no fast path.
@@ -139,19 +100,12 @@ fn new_members_replace_voters(initial: usize, backend: BackendChoice, durability
         [(); 2].map(|()| Client::over(cluster.client_socket().unwrap(), Group::new(&config)));
     let new = [initial, initial + 1].map(|id| id.to_string());
     let newcomers = new.each_ref().map(|id| {
-        let mut command = Command::new(program());
-        command.args(["replica", "--id", id, "--bootstrap", "--backend", "udp", "--config"]).arg(&file);
-        command
-            .arg("--netns")
-            .arg(host.netns().path())
-            .arg("--data-dir")
-            .arg(file.with_file_name(format!("new-{id}")));
-        KillOnDrop(command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
+        let mut command = cli(&format!("replica --id {id} --bootstrap --backend udp --config"));
+        command.arg(&file).arg("--netns").arg(host.netns().path());
+        command.arg("--data-dir").arg(file.with_file_name(format!("new-{id}")));
+        KillOnDrop(command.stdout(Stdio::null()).spawn().unwrap())
     });
-    let stop = &AtomicBool::new(false);
-    let written = std::thread::scope(|scope| {
-        let stop_writing = StopOnDrop(stop);
-        let writer = scope.spawn(move || write_until(stop, writer));
+    let written = write_keys_during(writer, || {
         for id in 0..initial {
             let refused = operator.try_run(&["add", &new[0]]).unwrap_err();
             assert!(refused.contains("ADDRESS"), "replica {id} has not read the file: {refused}");
@@ -161,12 +115,9 @@ fn new_members_replace_voters(initial: usize, backend: BackendChoice, durability
             wait_for("the promotion", || operator.try_run(&["add", id, "--timeout-s", "30"]).ok());
         }
         if backend == BackendChoice::Ebpf {
-            let total = |name: &str| {
-                let statuses = cluster.statuses(TIMEOUT).unwrap();
-                statuses.iter().flatten().filter_map(|status| status.node.verdicts.get(name)).sum::<u64>()
-            };
-            wait_for("kernel broadcasts to the new members", || {
-                (total("clone_sent") > initial as u64 * total("carrier")).then_some(())
+            let total = |name| total(&statuses(&cluster), name);
+            wait_until("kernel broadcasts to the new members", || {
+                total("clone_sent") > initial as u64 * total("carrier")
             });
         }
         if initial == 1 {
@@ -176,83 +127,56 @@ fn new_members_replace_voters(initial: usize, backend: BackendChoice, durability
                 [(libc::SIGTERM, "delaying shutdown"), (libc::SIGURG, "not stopping")]
             {
                 signal(cluster.pid(0).unwrap(), signal_number);
-                let log = file.with_file_name("replica-0.log");
-                wait_for(expected, || {
-                    std::fs::read_to_string(&log).unwrap().contains(expected).then_some(())
-                });
+                wait_for_log(&cluster, 0, expected);
             }
             signal(newcomers[1].0.id(), libc::SIGCONT);
         }
         for id in 0..initial {
             wait_for("the demotion", || operator.try_run(&["remove", &id.to_string()]).ok());
         }
-        drop(stop_writing);
-        writer.join().expect("no request failed")
     });
     (0..initial).for_each(|id| cluster.kill(id).unwrap());
     client.put(b"last", b"written").unwrap();
-    for key in 0..written {
-        assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&b"written"[..]), "{key}");
+    assert_keys(&mut client, written);
+}
+
+fn new_members_replace_voters(backend: BackendChoice) {
+    replace_voters(3, backend);
+    if backend == BackendChoice::Ebpf {
+        replace_voters(1, backend);
     }
 }
 
-#[test]
-fn new_members_replace_voters_over_udp() {
-    if privileged("new_members_replace_voters_over_udp") {
-        new_members_replace_voters(3, BackendChoice::Udp, Durability::Disk);
-    }
-}
-
-#[cfg(feature = "ebpf")]
-#[test]
-fn new_members_replace_voters_over_ebpf() {
-    if privileged("new_members_replace_voters_over_ebpf") {
-        [1, 3]
-            .into_iter()
-            .for_each(|initial| new_members_replace_voters(initial, BackendChoice::Ebpf, Durability::Memory));
-    }
-}
+over_both_backends!(new_members_replace_voters);
 
 /// Counts the datagrams at a removed member's address while the others write, fail over and restart.
-fn removed_member_gets_no_traffic(backend: BackendChoice, durability: Durability) {
-    let mut spec = Spec::new(4).unwrap();
-    (spec.program, spec.backend, spec.durability) = (program(), backend, durability);
-    let mut cluster = start(spec);
+fn removed_member_gets_no_traffic(backend: BackendChoice) {
+    let durability = if backend == BackendChoice::Ebpf { Durability::Disk } else { Durability::Memory };
+    let mut cluster = start(Spec { durability, ..virtual_hosts(4, backend) });
     let (operator, mut client) = (Operator::of(&cluster), cluster.client().unwrap());
     client.put(b"key", b"before").unwrap();
     operator.run(&["upgrade"]);
     operator.run(&["forget", "3", "--dry-run"]);
     assert_eq!(operator.voters(), [0, 1, 2, 3]);
     assert_eq!(operator.run(&["forget", "3"]), "Replica 3 is removed for good.\n");
-    wait_for("the removed member to stop", || cluster.has_ended(3).then_some(()));
+    wait_until("the removed member to stop", || cluster.has_ended(3));
     assert!(cluster.log_tail(3).unwrap().contains("removed from the group for good"));
     assert_eq!(operator.run(&["remove", "3"]), "Replica 3 is removed for good.\n");
     assert!(operator.run(&["list"]).ends_with(": removed\n"));
     assert!(operator.try_run(&["add", "3"]).unwrap_err().contains("use a new ID"));
-    wait_for("all members to apply the removal", || {
-        (0..3)
-            .all(|id| cluster.log_tail(id).unwrap().contains("replica 3 was removed for good"))
-            .then_some(())
-    });
+    (0..3).for_each(|id| wait_for_log(&cluster, id, "replica 3 was removed for good"));
 
     let members = client.group().members().to_vec();
-    let socket = cluster
-        .fabric()
-        .unwrap()
-        .host(3)
-        .netns()
-        .run(|| std::net::UdpSocket::bind(members[3]))
-        .unwrap()
-        .unwrap();
-    let first = wait_for("a leader", || leader(&cluster));
+    let socket = host_netns(&cluster, 3).run(|| std::net::UdpSocket::bind(members[3])).unwrap().unwrap();
+    let first = leader(&cluster);
     cluster.kill(first).unwrap();
     client.put(b"key", b"during").unwrap();
     cluster.restart(first).unwrap();
-    wait_for("every log to be compacted", || {
+    wait_until("every log to be compacted", || {
         client.put(b"key", b"after").unwrap();
-        let statuses = cluster.statuses(Duration::from_millis(200)).unwrap();
-        let is_compacted = |status: &paxos_demo::node::NodeStatus| status.replica.log_first_op.0 > 10;
-        statuses[..3].iter().all(|status| status.as_ref().is_some_and(is_compacted)).then_some(())
+        let statuses = poll_statuses(&cluster);
+        let is_compacted = |status: &NodeStatus| status.replica.log_first_op.0 > 10;
+        statuses[..3].iter().all(|status| status.as_ref().is_some_and(is_compacted))
     });
     socket.set_nonblocking(true).unwrap();
     while let Ok((_, from)) = socket.recv_from(&mut [0; 64]) {
@@ -265,10 +189,4 @@ fn removed_member_gets_no_traffic(backend: BackendChoice, durability: Durability
     assert!(stderr(&status).starts_with("3 of 3, serving"), "{}", stderr(&status));
 }
 
-#[test]
-fn a_removed_member_gets_no_traffic() {
-    if privileged("a_removed_member_gets_no_traffic") {
-        removed_member_gets_no_traffic(BackendChoice::Auto, Durability::Disk);
-        removed_member_gets_no_traffic(BackendChoice::Udp, Durability::Memory);
-    }
-}
+over_both_backends!(removed_member_gets_no_traffic);

@@ -1,7 +1,6 @@
 //! Helpers for tests that run clusters of `paxos-demo` processes.
 #![allow(dead_code, unused_imports)]
 
-pub mod network;
 mod privileged;
 
 use std::io::{BufRead, BufReader, Read, Write};
@@ -15,7 +14,6 @@ use std::time::{Duration, Instant};
 
 use electrode_testkit::by_tier;
 use paxos_demo::cli::BackendChoice;
-use paxos_demo::client::Client;
 use paxos_demo::cluster::{Cluster, Spec};
 use paxos_demo::stop::Stop;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
@@ -44,11 +42,12 @@ pub fn stdout(output: &Output) -> String {
 
 /// Returns the spec of a cluster that uses kernel UDP on loopback.
 pub fn loopback(replicas: usize) -> Spec {
-    let mut spec = Spec::new(replicas).unwrap();
-    spec.program = program();
-    spec.loopback = true;
-    spec.backend = BackendChoice::Udp;
-    spec
+    Spec { loopback: true, ..virtual_hosts(replicas, BackendChoice::Udp) }
+}
+
+/// Returns the spec of a cluster with one network namespace per replica, and a last one for clients.
+pub fn virtual_hosts(replicas: usize, backend: BackendChoice) -> Spec {
+    Spec { program: program(), backend, ..Spec::new(replicas).unwrap() }
 }
 
 /// Raises the timeouts so that a busy machine causes neither a view change nor a failed request.
@@ -109,6 +108,23 @@ impl Drop for StopOnDrop<'_> {
 /// A child process that is killed on drop.
 pub struct KillOnDrop(pub std::process::Child);
 
+impl KillOnDrop {
+    pub fn has_exited(&mut self) -> bool {
+        self.0.try_wait().unwrap().is_some()
+    }
+
+    /// Waits for the process to exit.
+    pub fn exit_code(&mut self) -> Option<i32> {
+        wait_for("the process to exit", || self.0.try_wait().unwrap()).code()
+    }
+
+    /// Sends SIGTERM and asserts a clean exit.
+    pub fn terminate(mut self) {
+        signal(self.0.id(), libc::SIGTERM);
+        assert_eq!(self.exit_code(), Some(0));
+    }
+}
+
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
@@ -119,17 +135,6 @@ impl Drop for KillOnDrop {
 /// Paces a background writer in the default tier, where it would take the CPUs from other tests while its own test waits.
 pub fn throttle() {
     std::thread::sleep(by_tier(Duration::from_millis(1), Duration::ZERO));
-}
-
-/// Writes the keys 0, 1, 2 and so on until `stop` is set, and returns their number. Panics if a write fails.
-pub fn write_until(stop: &AtomicBool, mut client: Client) -> u32 {
-    let mut written = 0_u32;
-    while !stop.load(Ordering::Relaxed) {
-        client.put(&written.to_le_bytes(), b"written").unwrap();
-        written += 1;
-        throttle();
-    }
-    written
 }
 
 pub fn alive(pid: u32) -> bool {

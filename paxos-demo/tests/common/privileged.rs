@@ -1,4 +1,4 @@
-//! Skips tests that need privileges. The tests of `bench` include this file too.
+//! Skips tests that need privileges. Other test binaries include this file too.
 
 /// Returns whether virtual hosts can be created, and otherwise reports a skip. With `ELECTRODE_REQUIRE_EBPF=1`, a skip panics.
 pub fn privileged(test: &str) -> bool {

@@ -7,11 +7,10 @@ use std::process::Command;
 
 use paxos_demo::cluster::process::ReplicaProcess;
 
-use crate::common::{Redis, free_ports, program, run, signal, stderr, stdout, wait_for};
+use crate::harness::*;
 
 fn key(arguments: &[&str], files: &[&Path]) {
-    let output = Command::new(program()).arg("key").args(arguments).args(files).output().unwrap();
-    assert!(output.status.success(), "{}", stderr(&output));
+    succeed(cli("key").args(arguments).args(files));
 }
 
 #[test]
@@ -58,12 +57,16 @@ fn clients_need_a_valid_key() {
         run(&[&["client", "--config", config.to_str().unwrap(), "--timeout-ms", timeout_ms], args].concat())
     };
     let is_served = |config: &Path| client(config, "5000", &["get", "k"]).status.success();
-    wait_for("an answer", || client(&config, "5000", &["put", "k", "v"]).status.success().then_some(()));
+    wait_until("a response", || client(&config, "5000", &["put", "k", "v"]).status.success());
     // This value needs several fragments.
     let long = "x".repeat(10_000);
     assert!(client(&config, "5000", &["put", "long", &long]).status.success());
     assert_eq!(stdout(&client(&config, "5000", &["get", "long"])).trim(), long);
-    assert_eq!(Redis::connect(resp.parse().unwrap()).call(&["GET", "k"]), "v", "its replica knows the key");
+    assert_eq!(
+        Redis::connect(resp.parse().unwrap()).call(&["GET", "k"]),
+        "v",
+        "the Redis front end has the client key"
+    );
 
     // Clients with no key, or with another group's key, get no response.
     let keyless_config = path("without.toml");
@@ -128,20 +131,18 @@ fn clients_need_a_valid_key() {
         for (id, replica) in group.iter().enumerate() {
             signal(replica.pid(), libc::SIGHUP);
             let log = path(&format!("log-{id}"));
-            wait_for(expected, || read_to_string(&log).unwrap().contains(expected).then_some(()));
+            wait_until(expected, || read_to_string(&log).unwrap().contains(expected));
         }
     };
     key(&["add"], &[&members]);
     let report = stdout(&command(&config, &["reload"]));
     assert!(report.starts_with("Replica 0: keys: accepts 1 and 2, sends with 1"), "{report}");
-    let add = Command::new(program()).args(["key", "send"]).arg(&members).arg("2").output().unwrap();
-    assert!(add.status.success());
+    succeed(cli("key send").arg(&members).arg("2"));
     reload_all("accepts 1 and 2, sends with 2");
     assert!(is_served(&config), "the old key is valid until it is dropped");
     std::fs::copy(&clients, path("old.toml")).unwrap();
     key(&["client"], &[&members, &clients]);
-    let drop = Command::new(program()).args(["key", "drop"]).arg(&members).arg("1").output().unwrap();
-    assert!(drop.status.success());
+    succeed(cli("key drop").arg(&members).arg("1"));
     reload_all("accepts 2, sends with 2");
     assert!(is_served(&config));
     assert_eq!(Redis::connect(resp.parse().unwrap()).call(&["GET", "k"]), "v");

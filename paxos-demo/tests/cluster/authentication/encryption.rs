@@ -2,57 +2,49 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use paxos_demo::cli::BackendChoice;
-use paxos_demo::config::Durability;
 use paxos_demo::key_file::KeyFile;
 use paxos_demo::key_file::edit::{self, Step};
 use tempfile::TempDir;
 
-use super::site::{REPLICAS, Site, on_both_backends, spec};
 use super::spoofer::Sniffer;
-use crate::common::{Redis, free_ports, pause, run, stderr, wait_for, with_long_timeouts};
+use super::support::*;
+use crate::harness::*;
 
 /// Part of every key and value.
 const SECRET: &str = "confidential";
 
 /// A group with a client key and Redis listeners.
 struct CapturedCluster {
-    site: Site,
+    cluster: Cluster,
     capture: Sniffer,
     dir: TempDir,
 }
 
 /// Runs `paxos-demo key` with file names relative to `dir`.
 fn key(dir: &TempDir, arguments: &str) {
-    let mut command = std::process::Command::new(crate::common::program());
-    let output = command.current_dir(dir).arg("key").args(arguments.split(' ')).output().unwrap();
-    assert!(output.status.success(), "{}", stderr(&output));
+    succeed(cli(&format!("key {arguments}")).current_dir(dir));
 }
 
 impl CapturedCluster {
-    fn start(mut spec: paxos_demo::cluster::Spec, encrypts: bool) -> Self {
+    fn start(mut spec: Spec, encrypts: bool) -> Self {
         let dir = tempfile::tempdir().unwrap();
         key(&dir, if encrypts { "new --encrypt keys.toml" } else { "new keys.toml" });
         key(&dir, "client keys.toml clients.toml");
         (spec.data_dir, spec.resp_port) = (Some(dir.path().into()), Some(free_ports(REPLICAS as u16)));
         spec.timeouts.request_timeout_ms = 30_000;
-        let site = Site::start(spec);
-        let capture = Sniffer::lossless(site.cluster.fabric().unwrap().switch());
-        Self { site, capture, dir }
-    }
-
-    fn redis(&self, id: usize) -> Redis {
-        Redis::connect(self.site.cluster.resp_address(id).unwrap())
+        let cluster = start(spec);
+        let capture = Sniffer::lossless(cluster.fabric().unwrap().switch());
+        Self { cluster, capture, dir }
     }
 
     /// Writes and reads values of one and of many datagrams, natively and through every running replica's Redis listener.
     fn write_and_read(&self) {
-        let mut client = self.site.cluster.client().unwrap();
+        let mut client = self.cluster.client().unwrap();
         for count in [1, 107, 3000] {
             let (key, value) = (format!("{SECRET}-{count}"), SECRET.repeat(count));
             client.put(key.as_bytes(), value.as_bytes()).unwrap();
-            for id in (0..REPLICAS).filter(|id| self.site.cluster.pid(*id).is_some()) {
-                let mut redis = self.redis(id);
+            for id in (0..REPLICAS).filter(|id| self.cluster.pid(*id).is_some()) {
+                let mut redis = connect_redis(&self.cluster, id);
                 assert_eq!(redis.call(&["SET", &key, &value]), "+OK");
                 assert_eq!(redis.call(&["GET", &key]), value);
                 assert_eq!(client.get(key.as_bytes()).unwrap().unwrap(), value.as_bytes());
@@ -61,8 +53,8 @@ impl CapturedCluster {
     }
 
     fn command(&self, name: &str, arguments: &[&str]) {
-        let config = self.site.cluster.config_path();
-        let host = self.site.cluster.fabric().unwrap().host(REPLICAS).netns();
+        let config = self.cluster.config_path();
+        let host = host_netns(&self.cluster, REPLICAS);
         let output =
             host.run(|| run(&[&[name, "--config", config.to_str().unwrap()], arguments].concat())).unwrap();
         assert!(output.status.success(), "{name}: {}", stderr(&output));
@@ -81,12 +73,11 @@ impl CapturedCluster {
         ] {
             if step.starts_with("drop") {
                 key(&self.dir, "client keys.toml clients.toml");
-                self.site.reconnect();
             }
             key(&self.dir, &step);
-            let ids = KeyFile::load(&self.site.cluster.key_file().unwrap()).unwrap().ids();
+            let ids = KeyFile::load(&self.cluster.key_file().unwrap()).unwrap().ids();
             for id in 0..REPLICAS {
-                self.site.reload_keys(id, &ids);
+                reload_keys(&self.cluster, id, &ids);
                 self.write_and_read();
             }
         }
@@ -94,19 +85,19 @@ impl CapturedCluster {
 }
 
 /// The run without encryption proves that the capture would see a leak in each phase.
-fn capture(backend: BackendChoice) {
+fn capture_contains_no_plaintext(backend: BackendChoice) {
     for encrypts in [true, false] {
         let mut group = CapturedCluster::start(spec(backend), encrypts);
         group.write_and_read();
         assert_eq!(group.has_leaked(), !encrypts, "writes and reads");
 
-        let leader = group.site.statuses()[0].replica.view.0 as usize % REPLICAS;
-        group.site.cluster.kill(leader).unwrap();
+        let leader = statuses(&group.cluster)[0].replica.view.0 as usize % REPLICAS;
+        group.cluster.kill(leader).unwrap();
         group.write_and_read();
         assert_eq!(group.has_leaked(), !encrypts, "failover");
 
-        group.site.cluster.restart(leader).unwrap();
-        group.site.await_agreement();
+        group.cluster.restart(leader).unwrap();
+        await_agreement(&mut group.cluster);
         assert_eq!(group.has_leaked(), !encrypts, "catch-up");
 
         let backup = group.dir.path().join("backup");
@@ -115,23 +106,26 @@ fn capture(backend: BackendChoice) {
         assert_eq!(group.has_leaked(), !encrypts, "backup");
 
         group.command("member", &["list"]);
-        assert_eq!(group.site.count("tx_ack") > 0, backend == BackendChoice::Ebpf);
-        assert_eq!(group.site.count("drop_tag") + group.site.count("pass_too_large"), 0);
+        assert_eq!(sum_counter(&group.cluster, "tx_ack") > 0, backend == BackendChoice::Ebpf);
+        assert_eq!(
+            sum_counter(&group.cluster, "drop_tag") + sum_counter(&group.cluster, "pass_too_large"),
+            0
+        );
 
         // No other replica can answer in place of the local one.
-        (1..REPLICAS).for_each(|id| group.site.cluster.kill(id).unwrap());
-        let mut redis = group.redis(0);
+        (1..REPLICAS).for_each(|id| group.cluster.kill(id).unwrap());
+        let mut redis = connect_redis(&group.cluster, 0);
         assert_eq!(redis.call(&["READONLY"]), "+OK");
         assert_eq!(redis.call(&["GET", &format!("{SECRET}-1")]), SECRET);
     }
 }
 
-fn rotation(backend: BackendChoice) {
+fn encryption_is_enabled_rotated_and_disabled(backend: BackendChoice) {
     let (mut group, done) = (
         CapturedCluster::start(with_long_timeouts(spec(backend)), false),
         std::sync::Arc::new(AtomicBool::new(false)),
     );
-    let (mut redis, is_done) = (group.redis(1), done.clone());
+    let (mut redis, is_done) = (connect_redis(&group.cluster, 1), done.clone());
     let counter = std::thread::spawn(move || {
         for count in (1..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
             assert_eq!(redis.call(&["INCR", SECRET]), format!(":{count}"));
@@ -141,47 +135,46 @@ fn rotation(backend: BackendChoice) {
     for (old, flag, encrypts) in [(1, " --encrypt", true), (2, "", true), (3, " --no-encrypt", false)] {
         group.rotate(old, flag);
         assert_eq!(group.has_leaked(), old != 2, "while key {old} was replaced");
-        let hits = group.site.count("tx_answer");
+        let hits = sum_counter(&group.cluster, "tx_answer");
         group.write_and_read();
         assert_eq!(group.has_leaked(), !encrypts, "after key {old} was replaced");
         if encrypts {
-            assert_eq!(group.site.count("tx_answer"), hits);
-            assert!(
-                group.site.cluster.log_tail(0).unwrap().contains("encrypted; the kernel read cache is off")
-            );
+            assert_eq!(sum_counter(&group.cluster, "tx_answer"), hits);
+            assert!(group.cluster.log_tail(0).unwrap().contains("encrypted; the kernel read cache is off"));
         } else if backend == BackendChoice::Ebpf {
-            let mut client = group.site.cluster.client().unwrap();
-            wait_for("the kernel read cache", || {
+            let mut client = group.cluster.client().unwrap();
+            wait_until("the kernel read cache", || {
                 assert_eq!(client.get(b"absent").unwrap(), None);
-                (group.site.count("tx_answer") > hits).then_some(())
+                sum_counter(&group.cluster, "tx_answer") > hits
             });
         }
     }
     done.store(true, Ordering::Relaxed);
     counter.join().unwrap();
-    group.site.await_agreement();
-    assert!(group.site.statuses().iter().all(|status| status.replica.counters.view_changes == 0));
+    await_agreement(&mut group.cluster);
+    assert!(statuses(&group.cluster).iter().all(|status| status.replica.counters.view_changes == 0));
 }
 
 /// Only the followers' pinned logs hold the write, and the key file no longer has its key.
 #[test]
 fn pinned_log_survives_crash_and_key_change() {
-    if !cfg!(feature = "ebpf") || !crate::common::privileged("pinned_log_survives_crash_and_key_change") {
+    require_root!();
+    if !cfg!(feature = "ebpf") {
         return;
     }
     let mut spec = spec(BackendChoice::Ebpf);
     (spec.durability, spec.timeouts.leader_timeout_ms) = (Durability::Process, 2000);
     let mut group = CapturedCluster::start(spec, true);
     group.write_and_read();
-    group.site.await_agreement();
-    (1..REPLICAS).for_each(|id| pause(group.site.cluster.pid(id).unwrap()));
-    group.site.cluster.client().unwrap().put(b"last", SECRET.as_bytes()).unwrap();
-    (0..REPLICAS).for_each(|id| group.site.cluster.kill(id).unwrap());
+    await_agreement(&mut group.cluster);
+    (1..REPLICAS).for_each(|id| pause(group.cluster.pid(id).unwrap()));
+    group.cluster.client().unwrap().put(b"last", SECRET.as_bytes()).unwrap();
+    (0..REPLICAS).for_each(|id| group.cluster.kill(id).unwrap());
     for step in ["add keys.toml", "send keys.toml 2", "drop keys.toml 1", "client keys.toml clients.toml"] {
         key(&group.dir, step);
     }
-    (1..REPLICAS).for_each(|id| group.site.cluster.restart(id).unwrap());
-    assert_eq!(group.site.cluster.client().unwrap().get(b"last").unwrap().unwrap(), SECRET.as_bytes());
+    (1..REPLICAS).for_each(|id| group.cluster.restart(id).unwrap());
+    assert_eq!(group.cluster.client().unwrap().get(b"last").unwrap().unwrap(), SECRET.as_bytes());
     assert!(!group.has_leaked());
 }
 
@@ -189,22 +182,15 @@ fn pinned_log_survives_crash_and_key_change() {
 fn encryption_without_a_client_key_is_refused() {
     let mut spec = with_long_timeouts(spec(BackendChoice::Udp));
     spec.loopback = true;
-    let mut site = Site::start(spec);
-    edit::apply(&site.cluster.key_file().unwrap(), Step::Add, Some(true)).unwrap();
-    let refusal = |site: &Site, id| {
-        wait_for("the refusal", || {
-            site.cluster.log_tail(id).filter(|log| log.contains("set client_key_file"))
-        })
-    };
-    site.sighup(1);
-    refusal(&site, 1);
-    assert_eq!(site.statuses()[1].node.keys.as_ref().unwrap().accepts, [1]);
-    site.cluster.kill(2).unwrap();
-    site.cluster.restart(2).unwrap();
-    refusal(&site, 2);
+    let mut cluster = start(spec);
+    edit::apply(&cluster.key_file().unwrap(), Step::Add, Some(true)).unwrap();
+    signal(cluster.pid(1).unwrap(), libc::SIGHUP);
+    wait_for_log(&cluster, 1, "set client_key_file");
+    assert_eq!(statuses(&cluster)[1].node.keys.as_ref().unwrap().accepts, [1]);
+    cluster.kill(2).unwrap();
+    cluster.restart(2).unwrap();
+    wait_for_log(&cluster, 2, "set client_key_file");
 }
 
-on_both_backends! {
-    capture: a_capture_contains_no_key_or_value_over_udp, a_capture_contains_no_key_or_value_over_ebpf;
-    rotation: encryption_is_enabled_rotated_and_disabled_over_udp, encryption_is_enabled_rotated_and_disabled_over_ebpf;
-}
+over_both_backends!(capture_contains_no_plaintext);
+over_both_backends!(encryption_is_enabled_rotated_and_disabled);

@@ -13,17 +13,14 @@ use electrode::abi::{FLAG_KEY_1, Header};
 use electrode::auth::Key;
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::wire::{Batch, Origin, prepare_ok};
-use paxos_demo::cli::BackendChoice;
 use paxos_demo::codec;
-use paxos_demo::node::NodeStatus;
 use paxos_demo::peer::{PeerMessage, Refusal, ViewStart, Vote};
 use paxos_demo::status::{Counters, Status};
 use zerocopy::{FromBytes, IntoBytes};
 
-use super::site::{REPLICAS, Site, Writers, counts, on_both_backends, spec};
 use super::spoofer::{Captured, Sniffer, Spoofer};
-use crate::common;
-use crate::common::with_long_timeouts;
+use super::support::*;
+use crate::harness::*;
 
 /// Datagrams captured before the flood.
 const CAPTURED: usize = 1500;
@@ -63,9 +60,9 @@ struct Forger {
 }
 
 impl Forger {
-    fn new(site: &Site) -> Self {
-        let members = site.cluster.config().replicas.clone();
-        let fabric = site.cluster.fabric().expect("on virtual hosts");
+    fn new(cluster: &Cluster) -> Self {
+        let members = cluster.config().replicas.clone();
+        let fabric = cluster.fabric().expect("on virtual hosts");
         let key = |id| Key::new(id, [0x5a; 16]).unwrap();
         Self {
             sniffer: Sniffer::new(fabric.switch(), &members),
@@ -80,7 +77,7 @@ impl Forger {
 
     /// Captures traffic until it has samples between the leader and every follower.
     fn capture(&mut self) {
-        common::wait_for("datagrams of all members", || {
+        wait_until("datagrams of all members", || {
             while let Some(captured) = self.sniffer.next_datagram() {
                 if captured.header().targets.get().count_ones() == 1 {
                     self.unicasts.push(captured.clone());
@@ -91,7 +88,7 @@ impl Forger {
             }
             // Followers send only to the leader.
             let all = (1..REPLICAS).all(|peer| self.has_captured(peer, 0) && self.has_captured(0, peer));
-            (self.captured.len() >= CAPTURED && all && !self.unicasts.is_empty()).then_some(())
+            self.captured.len() >= CAPTURED && all && !self.unicasts.is_empty()
         });
     }
 
@@ -113,7 +110,7 @@ impl Forger {
     }
 
     fn send_from(&mut self, from: usize, to: usize, mut bytes: Vec<u8>, tag: Tag) {
-        let (header, payload) = Header::mut_from_prefix(&mut bytes).expect("a header and more");
+        let (header, payload) = Header::mut_from_prefix(&mut bytes).expect("the datagram has a header");
         match tag {
             Tag::None => header.auth_tag = 0.into(),
             Tag::Random => {
@@ -238,7 +235,7 @@ impl Progress {
         if now > self.seen {
             *self = Self::new(now);
         }
-        self.at.elapsed() < common::TIMEOUT
+        self.at.elapsed() < TIMEOUT
     }
 }
 
@@ -255,14 +252,14 @@ impl CounterDelta {
         let mut delta = Self { refused: BTreeMap::new(), sent: 0 };
         for (before, after) in before.iter().zip(after) {
             let (earlier, later) = (counts(before), counts(after));
-            let of = |counts: &BTreeMap<String, u64>, name: &str| counts.get(name).copied().unwrap_or(0);
-            let increase = |name: &str| of(&later, name) - of(&earlier, name);
+            let get = |counts: &BTreeMap<String, u64>, name: &str| counts.get(name).copied().unwrap_or(0);
+            let increase = |name: &str| get(&later, name) - get(&earlier, name);
             for name in DROP_VERDICTS {
                 *delta.refused.entry(name).or_default() += increase(name);
             }
             delta.sent += increase("sent") + increase("tx_ack") + increase("tx_ack_repeated");
             let (old, new) = (&before.replica, &after.replica);
-            assert_eq!((new.view, new.role), (old.view, old.role), "a view ended");
+            assert_eq!((new.view, new.role), (old.view, old.role), "the view changed");
             let disruptions = |status: &Status| {
                 let Counters { view_changes, steps_down, recoveries, snapshots_refused, .. } =
                     status.counters;
@@ -277,9 +274,9 @@ impl CounterDelta {
 
 /// Sends sequential requests during a continuous flood, and returns the number of forged datagrams. Each
 /// request waits for `FORGED_PER_KEY` of them, so that the ratio does not depend on the machine's speed.
-fn request_under_flood(site: &Site, mut forger: Forger) -> u64 {
+fn request_under_flood(cluster: &Cluster, mut forger: Forger) -> u64 {
     let (forged, stop) = (AtomicU64::new(0), AtomicBool::new(false));
-    let mut client = site.cluster.client().unwrap();
+    let mut client = cluster.client().unwrap();
     std::thread::scope(|scope| {
         let flood = scope.spawn(|| {
             let before = forger.spoofer.sent;
@@ -289,11 +286,11 @@ fn request_under_flood(site: &Site, mut forger: Forger) -> u64 {
             }
         });
         // Stops the flood even if the test panics.
-        let _stop = common::StopOnDrop(&stop);
+        let _stop = StopOnDrop(&stop);
         for n in 0..SEQUENTIAL_KEYS {
             let due = n * FORGED_PER_KEY;
             let enough = || (forged.load(Ordering::Relaxed) >= due || flood.is_finished()).then_some(());
-            common::wait_for("the flood", enough);
+            wait_for("the flood", enough);
             let (key, value) = ((n % 7).to_le_bytes(), n.to_le_bytes());
             client.put(&key, &value).unwrap();
             assert_eq!(client.get(&key).unwrap().as_deref(), Some(&value[..]));
@@ -303,13 +300,13 @@ fn request_under_flood(site: &Site, mut forger: Forger) -> u64 {
 }
 
 fn forgeries_are_dropped(backend: BackendChoice) {
-    let mut site = Site::start(with_long_timeouts(spec(backend)));
-    let writers = Writers::start(&site.cluster);
-    let mut forger = Forger::new(&site);
+    let mut cluster = start(with_long_timeouts(spec(backend)));
+    let writers = Writers::start(&cluster);
+    let mut forger = Forger::new(&cluster);
     forger.capture();
 
     // Phase 1: full client load.
-    let (before, answered) = (site.statuses(), writers.answered());
+    let (before, answered) = (statuses(&cluster), writers.answered());
     let mut progress = Progress::new(answered);
     while forger.spoofer.sent < FORGED || writers.answered() < answered + RESPONSES {
         forger.burst();
@@ -317,8 +314,8 @@ fn forgeries_are_dropped(backend: BackendChoice) {
     }
     let (forged, responses) = (forger.spoofer.sent, writers.answered() - answered);
     let outcome = writers.finish();
-    site.await_agreement();
-    let midway = site.statuses();
+    await_agreement(&mut cluster);
+    let midway = statuses(&cluster);
     let CounterDelta { refused, sent } = CounterDelta::of(&before, &midway);
     println!(
         "{backend}: {forged} forged versus {sent} of the members, {responses} answered, {} retries; refused {refused:?}",
@@ -328,15 +325,12 @@ fn forgeries_are_dropped(backend: BackendChoice) {
     assert!(DROP_VERDICTS.iter().all(|name| refused[name] > 0), "{refused:?}");
 
     // Phase 2: forged traffic far exceeds real traffic.
-    let forged = request_under_flood(&site, forger);
-    site.await_agreement();
-    let CounterDelta { refused, sent } = CounterDelta::of(&midway, &site.statuses());
+    let forged = request_under_flood(&cluster, forger);
+    await_agreement(&mut cluster);
+    let CounterDelta { refused, sent } = CounterDelta::of(&midway, &statuses(&cluster));
     println!("{backend}: {forged} forged versus {sent} of the members; refused {refused:?}");
     assert!(forged > 5 * sent, "{forged} forged, {sent} of the members");
     assert!(DROP_VERDICTS.iter().all(|name| refused[name] > 0), "{refused:?}");
 }
 
-on_both_backends! {
-    forgeries_are_dropped: a_neighbour_without_a_key_achieves_nothing_over_udp,
-        a_neighbour_without_a_key_achieves_nothing_over_ebpf;
-}
+over_both_backends!(forgeries_are_dropped);

@@ -3,12 +3,10 @@
 use std::path::Path;
 use std::process::Command;
 
-use paxos_demo::cli::BackendChoice;
 use paxos_demo::cluster::process::ReplicaProcess;
-use paxos_demo::config::Durability;
 
-use super::site::{Site, spec};
-use crate::common::{loopback, privileged, program, run, start, wait_for};
+use super::support::*;
+use crate::harness::*;
 
 fn replica(config: &Path, log: &Path) -> ReplicaProcess {
     let mut command = Command::new(program());
@@ -19,9 +17,7 @@ fn replica(config: &Path, log: &Path) -> ReplicaProcess {
 /// Both sides log the mismatch.
 #[test]
 fn member_without_key_is_reported() {
-    let mut spec = loopback(3);
-    spec.authenticated = true;
-    let mut cluster = start(spec);
+    let mut cluster = start(Spec { authenticated: true, ..loopback(3) });
     cluster.kill(2).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let text = std::fs::read_to_string(cluster.config_path()).unwrap();
@@ -43,14 +39,12 @@ fn member_without_key_is_reported() {
         run(&["client", "--config", config.to_str().unwrap(), "--timeout-ms", "2000", "put", "k", "v"])
     };
     assert!(!put(&config).status.success());
-    wait_for("an answer", || put(&cluster.config_path()).status.success().then_some(()));
+    wait_until("a response", || put(&cluster.config_path()).status.success());
 }
 
 #[test]
 fn world_readable_key_file_is_rejected() {
-    let mut spec = loopback(3);
-    spec.authenticated = true;
-    let mut cluster = start(spec);
+    let mut cluster = start(Spec { authenticated: true, ..loopback(3) });
     cluster.kill(2).unwrap();
     let path = cluster.key_file().unwrap();
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o644);
@@ -82,25 +76,22 @@ fn key_commands_edit_key_file() {
         assert!(printed.contains(expected), "{printed}");
     }
     let output = key(&["drop", "2"]);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(String::from_utf8(output.stderr).unwrap().contains("switch to another key first"));
+    assert_exit(&output, 1, "switch to another key first");
 }
 
 /// Stored data does not depend on the keys, so a full restart can enable or disable authentication.
 #[test]
 fn data_survives_toggling_authentication() {
-    if !privileged("data_survives_toggling_authentication") {
-        return;
-    }
+    require_root!();
     let dir = tempfile::tempdir().unwrap();
     for (authenticated, expected) in [(false, None), (true, Some("0")), (false, Some("1"))] {
         let mut spec = spec(BackendChoice::Auto);
         spec.durability = Durability::Disk;
         spec.data_dir = Some(dir.path().to_owned());
         spec.authenticated = authenticated;
-        let mut site = Site::start(spec);
-        assert!(site.statuses().iter().all(|status| status.node.keys.is_some() == authenticated));
-        let mut client = site.cluster.client().unwrap();
+        let cluster = start(spec);
+        assert!(statuses(&cluster).iter().all(|status| status.node.keys.is_some() == authenticated));
+        let mut client = cluster.client().unwrap();
         assert_eq!(client.get(b"k").unwrap().as_deref(), expected.map(str::as_bytes));
         client.put(b"k", if authenticated { b"1" } else { b"0" }).unwrap();
     }

@@ -5,5 +5,5 @@ mod encryption;
 mod forgery;
 mod key_files;
 mod rotation;
-mod site;
 mod spoofer;
+mod support;

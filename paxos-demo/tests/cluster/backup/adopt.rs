@@ -4,11 +4,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use electrode_replica::{Group, Membership, RawNode};
-use paxos_demo::config::Durability;
 use paxos_demo::store::databases::name_in;
 use paxos_demo::store::{self, KvStore};
 
-use crate::common::{KillOnDrop, TIMEOUT, program, wait_for};
+use crate::harness::*;
 
 fn start(group: &Group, id: u8, dir: &Path, without_missing: bool) -> RawNode {
     let builder = RawNode::builder(group.clone(), id, KvStore::default).bootstrap(true).timeout(TIMEOUT);

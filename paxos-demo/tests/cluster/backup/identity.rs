@@ -4,12 +4,11 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use electrode_replica::{App, At, Group, Node, OpenError, RawNode};
-use paxos_demo::config::Durability;
 use paxos_demo::store::{self, KvStore};
 use serde::{Deserialize, Serialize};
 
 use super::{expect_failure, expect_success};
-use crate::common::{TIMEOUT, program};
+use crate::harness::*;
 
 /// Its commands begin with the opcode of SET, and it can decode the start of a SET.
 #[derive(Clone, Default, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ mod pods;
 use std::process::Command;
 
 use self::pods::{Pod, Site};
-use crate::common::{privileged, program, run, signal, stderr, wait_for};
+use crate::harness::*;
 
 const REPLACEMENT_LOG_LINE: &str = "the group has run: recovering";
 
@@ -16,18 +16,16 @@ fn assert_fast_path(pods: &[Pod<'_>]) {
     if cfg!(feature = "ebpf") {
         let logged = || pods.iter().map(|pod| pod.count("drop_logged") + pod.count("tx_ack")).sum::<u64>();
         let (before, mut redis) = (logged(), pods[0].redis());
-        wait_for("the kernel to log writes", || {
+        wait_until("the kernel to log writes", || {
             assert!(redis.call(&["INCR", "count"]).starts_with(':'));
-            (logged() > before + 10).then_some(())
+            logged() > before + 10
         });
     }
 }
 
 #[test]
 fn waiting_pod_handles_signals_and_probes() {
-    if !privileged("waiting_pod_handles_signals_and_probes") {
-        return;
-    }
+    require_root!();
     let site = Site::without_capabilities();
     site.configure(&manifest::cluster_toml().replace(":7100", ".:7100"));
     let pod = site.start(0, 0);
@@ -54,7 +52,7 @@ fn waiting_pod_handles_signals_and_probes() {
     [&pod, &other].iter().for_each(|pod| pod.await_not_ready("Waiting for replica 2"));
     other.terminate();
     let other = site.start(2, 2);
-    wait_for("a state file", || site.has_state(0).then_some(()));
+    wait_until("a state file", || site.has_state(0));
     other.await_not_ready("Waiting for replica 1");
     drop((pod, other));
     assert!(!site.has_state(1) && !site.has_state(2));
@@ -63,9 +61,7 @@ fn waiting_pod_handles_signals_and_probes() {
 
 #[test]
 fn unprivileged_pod_uses_fast_path_and_reloads() {
-    if !privileged("unprivileged_pod_uses_fast_path_and_reloads") {
-        return;
-    }
+    require_root!();
     let site = Site::new();
     let pods = site.bootstrap();
     assert_fast_path(&pods);
@@ -93,9 +89,7 @@ fn unprivileged_pod_uses_fast_path_and_reloads() {
 
 #[test]
 fn pods_return_at_new_and_reused_addresses() {
-    if !privileged("pods_return_at_new_and_reused_addresses") {
-        return;
-    }
+    require_root!();
     let site = Site::new();
     drop(site.bootstrap());
     // Pod 2 and its name are gone. Pod 0 gets its address, and pod 1 that of pod 0, before the records change.
@@ -116,9 +110,7 @@ fn pods_return_at_new_and_reused_addresses() {
 
 #[test]
 fn pod_recovers_from_lost_disk() {
-    if !privileged("pod_recovers_from_lost_disk") {
-        return;
-    }
+    require_root!();
     let site = Site::new();
     drop(site.bootstrap());
     site.lose_disk(0);
@@ -134,9 +126,7 @@ fn pod_recovers_from_lost_disk() {
 
 #[test]
 fn diskless_majority_waits_for_partitioned_survivor() {
-    if !privileged("diskless_majority_waits_for_partitioned_survivor") {
-        return;
-    }
+    require_root!();
     let site = Site::without_capabilities();
     let [zero, one, survivor] = site.bootstrap();
     survivor.exec("client status --wait safe");
@@ -154,10 +144,10 @@ fn diskless_majority_waits_for_partitioned_survivor() {
         pod.await_log("paxos-demo recover`");
         assert!(pod.log().contains(REPLACEMENT_LOG_LINE) && !pod.passes("readiness"));
     }
-    wait_for("the refusal of a backup from an empty replica", || {
+    wait_until("the refusal of a backup from an empty replica", || {
         let error = survivor.try_exec("backup /var/lib/electrode/backup --from 1").unwrap_err();
         assert!(!error.contains("nothing was ever written"), "{error}");
-        error.contains("replica 1: it has applied no op").then_some(())
+        error.contains("replica 1: it has applied no op")
     });
     survivor.exec("recover");
     empty.iter().for_each(Pod::assert_serves);
@@ -165,9 +155,7 @@ fn diskless_majority_waits_for_partitioned_survivor() {
 
 #[test]
 fn empty_cluster_needs_auto_bootstrap() {
-    if !privileged("empty_cluster_needs_auto_bootstrap") {
-        return;
-    }
+    require_root!();
     let site = Site::without_capabilities();
     drop(site.bootstrap());
     site.configure(&manifest::cluster_toml().replace("auto_bootstrap = true", "auto_bootstrap = false"));
@@ -182,9 +170,7 @@ fn empty_cluster_needs_auto_bootstrap() {
 
 #[test]
 fn pod_is_added_with_same_command_line() {
-    if !privileged("pod_is_added_with_same_command_line") {
-        return;
-    }
+    require_root!();
     let site = Site::without_capabilities();
     let pods = site.bootstrap();
     let entry = "[[replicas]]\nindex = 3\naddress = 'electrode-3.electrode:7100'\nvotes = false\n";
@@ -211,9 +197,7 @@ fn pod_is_added_with_same_command_line() {
 
 #[test]
 fn pod_reuses_address_of_unresolvable_member() {
-    if !privileged("pod_reuses_address_of_unresolvable_member") {
-        return;
-    }
+    require_root!();
     let site = Site::without_capabilities();
     let entry = "[[replicas]]\nindex = 3\naddress = 'electrode-3.electrode:7100'\nvotes = false\n";
     site.configure(&(manifest::cluster_toml() + entry));

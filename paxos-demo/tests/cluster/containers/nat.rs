@@ -6,10 +6,11 @@ use electrode_replica::Group;
 
 use super::manifest;
 use super::pods::Site;
-use crate::common::{privileged, wait_for};
+use crate::harness::*;
 
 /// Host 5 is the router. Member N is advertised at 10.99.0.N:720N, but cannot reach itself there.
-fn behind_nat(has_capabilities: bool) {
+fn behind_nat(backend: BackendChoice) {
+    let has_capabilities = backend == BackendChoice::Ebpf;
     let site = if has_capabilities { Site::new() } else { Site::without_capabilities() };
     let shell = |host: usize, script: &str| {
         let status = site.fabric.host(host).netns().command("sh").args(["-ec", script]).status().unwrap();
@@ -47,10 +48,10 @@ fn behind_nat(has_capabilities: bool) {
     if has_capabilities {
         let mut redis = pods[2].redis();
         for verdicts in [&["clone_sent"][..], &["tx_ack"], &["pass_quorum", "drop_quorum_quiet"]] {
-            wait_for(verdicts[0], || {
+            wait_until(verdicts[0], || {
                 assert!(redis.call(&["INCR", "count"]).starts_with(':'));
                 let counts = pods.iter().flat_map(|pod| verdicts.iter().map(|verdict| pod.count(verdict)));
-                (counts.sum::<u64>() > 20).then_some(())
+                counts.sum::<u64>() > 20
             });
         }
     }
@@ -64,29 +65,16 @@ fn behind_nat(has_capabilities: bool) {
     // Replicas 1 and 2 have the same listen address and the same PID.
     pods[1].try_exec("stop --id 2 --force").unwrap_err();
 
-    wait_for("the first leader to stop", || {
+    wait_until("the first leader to stop", || {
         // The command is killed together with its container.
         let _ = pods[0].try_exec("stop --id 0");
-        pods[0].has_exited().then_some(())
+        pods[0].has_exited()
     });
     assert_eq!(pods[1].redis().call(&["INCR", "votes"]), ":1");
     site.start(0, 0).assert_serves();
 }
 
-#[test]
-fn members_behind_nat_use_udp_without_capabilities() {
-    if privileged("members_behind_nat_use_udp_without_capabilities") {
-        behind_nat(false);
-    }
-}
-
-#[cfg(feature = "ebpf")]
-#[test]
-fn members_behind_nat_keep_the_fast_path() {
-    if privileged("members_behind_nat_keep_the_fast_path") {
-        behind_nat(true);
-    }
-}
+over_both_backends!(behind_nat);
 
 #[test]
 fn library_node_binds_listen_address() {

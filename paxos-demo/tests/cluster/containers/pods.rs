@@ -12,7 +12,7 @@ use electrode::fabric::{Fabric, FabricConfig, Host};
 use tempfile::TempDir;
 
 use super::manifest;
-use crate::common::{KillOnDrop, Redis, TIMEOUT, children, program, run, signal, stderr, stdout, wait_for};
+use crate::harness::*;
 
 /// A minimal container runtime. Its arguments are the host name and the command.
 const RUNTIME: &str = r#"
@@ -26,6 +26,7 @@ shift
 exec unshare --root=root --wd=/etc/electrode "$@"
 "#;
 
+/// A simulated Kubernetes cluster: virtual hosts, a container image, volumes and name records.
 pub struct Site {
     dir: TempDir,
     pub fabric: Fabric,
@@ -59,15 +60,8 @@ impl Site {
         }
         // A separate process copies it, because a descriptor inherited by another test's child would make it busy.
         let executable = site.path("root/paxos-demo");
-        assert!(Command::new("cp").arg(program()).arg(&executable).status().unwrap().success());
-        assert!(
-            Command::new("setcap")
-                .arg(manifest::file_capabilities())
-                .arg(executable)
-                .status()
-                .unwrap()
-                .success()
-        );
+        succeed(Command::new("cp").arg(program()).arg(&executable));
+        succeed(Command::new("setcap").arg(manifest::file_capabilities()).arg(executable));
         site.write("root/etc/nsswitch.conf", "hosts: files\n");
         site.write("root/etc/hosts", "");
         site.write("passwords", "secret\n");
@@ -181,7 +175,7 @@ impl Pod<'_> {
     }
 
     pub fn await_log(&self, text: &str) {
-        wait_for(text, || self.log().contains(text).then_some(()));
+        wait_until(text, || self.log().contains(text));
     }
 
     pub fn connect(&self, port: u16) -> Option<TcpStream> {
@@ -210,12 +204,12 @@ impl Pod<'_> {
     }
 
     pub fn await_ready(&self) {
-        wait_for("readiness", || self.passes("readiness").then_some(()));
+        wait_until("readiness", || self.passes("readiness"));
     }
 
     /// Waits until the pod is alive, but not ready for this reason.
     pub fn await_not_ready(&self, reason: &str) {
-        wait_for(reason, || self.get(manifest::probe("readiness")).contains(reason).then_some(()));
+        wait_until(reason, || self.get(manifest::probe("readiness")).contains(reason));
         assert!(self.passes("liveness") && !self.passes("readiness"));
     }
 
@@ -239,7 +233,7 @@ impl Pod<'_> {
         command.args(["--target", &self.pid.to_string(), "--mount", "--net", "--pid", "--root", "--wd"]);
         self.site.add_program(&mut command);
         let output = command.args(arguments.split(' ')).output().unwrap();
-        if output.status.success() { Ok(stdout(&output)) } else { Err(stderr(&output)) }
+        into_result(output)
     }
 
     /// Retries the command, because a busy machine can make members miss its deadlines.
@@ -253,7 +247,7 @@ impl Pod<'_> {
 
     pub fn terminate(mut self) {
         signal(self.pid, libc::SIGTERM);
-        wait_for("the pod to exit", || self.has_exited().then_some(()));
+        wait_until("the pod to exit", || self.has_exited());
     }
 }
 

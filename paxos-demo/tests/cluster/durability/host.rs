@@ -6,21 +6,18 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::harness::succeed;
+
 /// `EXT4_IOC_SHUTDOWN`, and its flag that discards the journal and all dirty pages.
 const SHUTDOWN: libc::c_ulong = 0x8004_587d;
 const NO_LOG_FLUSH: u32 = 2;
-
-pub fn run(command: &mut Command) {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {}", crate::common::stderr(&output));
-}
 
 /// Gives this thread and its children a mount and a network namespace, so that no mount or filter outlives the test.
 pub fn enter_namespaces() {
     // SAFETY: takes a flag only.
     assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNS | libc::CLONE_NEWNET) }, 0);
-    run(Command::new("ip").args(["link", "set", "lo", "up"]));
-    run(Command::new("mount").args(["--make-rprivate", "/"]));
+    succeed(Command::new("ip").args(["link", "set", "lo", "up"]));
+    succeed(Command::new("mount").args(["--make-rprivate", "/"]));
 }
 
 pub struct Host {
@@ -31,7 +28,7 @@ impl Host {
     pub fn new(dir: PathBuf) -> Self {
         fs::create_dir_all(dir.join("disk")).unwrap();
         File::create(dir.join("image")).unwrap().set_len(1 << 30).unwrap();
-        run(Command::new("mkfs.ext4").args(["-q", "-E", "lazy_journal_init=1"]).arg(dir.join("image")));
+        succeed(Command::new("mkfs.ext4").args(["-q", "-E", "lazy_journal_init=1"]).arg(dir.join("image")));
         let host = Self { dir };
         host.boot();
         host
@@ -69,20 +66,20 @@ impl Host {
     /// Starts from a copy of the image, because the mount namespaces of other hosts' processes keep the old one mounted.
     pub fn reboot(&self) {
         let (image, copy) = (self.dir.join("image"), self.dir.join("copy"));
-        run(Command::new("cp").arg("--sparse=always").args([&image, &copy]));
-        run(Command::new("umount").arg("--lazy").arg(self.disk()));
+        succeed(Command::new("cp").arg("--sparse=always").args([&image, &copy]));
+        succeed(Command::new("umount").arg("--lazy").arg(self.disk()));
         fs::rename(copy, image).unwrap();
         self.boot();
     }
 
     /// Mounts the image again, without a reboot. No replica may be running.
     pub fn mount_again(&self) {
-        run(Command::new("umount").arg(self.disk()));
+        succeed(Command::new("umount").arg(self.disk()));
         self.mount();
     }
 
     pub fn remount(&self, option: &str) {
-        run(Command::new("mount").args(["-o", &format!("remount,bind,{option}")]).arg(self.disk()));
+        succeed(Command::new("mount").args(["-o", &format!("remount,bind,{option}")]).arg(self.disk()));
     }
 
     fn boot(&self) {
@@ -91,10 +88,12 @@ impl Host {
     }
 
     fn mount(&self) {
-        run(Command::new("mount")
-            .args(["-o", "loop,noinit_itable"])
-            .arg(self.dir.join("image"))
-            .arg(self.disk()));
+        succeed(
+            Command::new("mount")
+                .args(["-o", "loop,noinit_itable"])
+                .arg(self.dir.join("image"))
+                .arg(self.disk()),
+        );
     }
 }
 

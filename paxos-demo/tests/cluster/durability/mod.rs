@@ -7,11 +7,12 @@ mod site;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use paxos_demo::config::Durability::{self, Disk, Memory, Process};
+use paxos_demo::config::Durability::{Disk, Memory, Process};
 
 use self::site::{ALL, LOSS_WINDOW, Site};
-use crate::common::{TIMEOUT, loopback, privileged, run, start, stderr, wait_for};
 use crate::storage::unpadded;
+
+use crate::harness::*;
 
 const SEGMENT: &str = "wal-000000000001";
 

@@ -9,8 +9,9 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use super::site::{ALL, Site};
 use super::{SEGMENT, sites};
-use crate::common::{TIMEOUT, loopback, pause, privileged, signal, start, stderr, wait_for};
 use crate::storage::unpadded;
+
+use crate::harness::*;
 
 /// Starts an encrypted group and grows it to `voters`, or returns `None` without root. The initial
 /// cluster.toml remains as `first.toml`.

@@ -7,20 +7,18 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use paxos_demo::client::Client;
 use paxos_demo::cluster::process::ReplicaProcess;
-use paxos_demo::config::{ClusterConfig, Durability};
 use paxos_demo::session::Group;
-use paxos_demo::status::RoleName;
 use tempfile::TempDir;
 
-use super::host::{Host, enter_namespaces, run};
-use crate::common::{TIMEOUT, pause, program, signal, stderr, stdout, wait_for};
+use super::host::{Host, enter_namespaces};
+use crate::harness::*;
 
 pub const ALL: &[usize] = &[0, 1, 2];
 /// The default of `loss_window_ms`.
 pub const LOSS_WINDOW: Duration = Duration::from_secs(1);
 
+/// A cluster whose replicas each have an ext4 image.
 pub struct Site {
     // Dropped in this order.
     replicas: BTreeMap<usize, ReplicaProcess>,
@@ -48,8 +46,8 @@ impl Site {
             ClusterConfig { durability, ..ClusterConfig::new(1, (0..voters).map(address).collect()) };
         if encrypts {
             let [keys, clients] = ["keys.toml", "clients.toml"].map(|name| dir.path().join(name));
-            run(Command::new(program()).args(["key", "new", "--encrypt"]).arg(&keys));
-            run(Command::new(program()).args(["key", "client"]).args([&keys, &clients]));
+            succeed(Command::new(program()).args(["key", "new", "--encrypt"]).arg(&keys));
+            succeed(Command::new(program()).args(["key", "client"]).args([&keys, &clients]));
             (config.key_file, config.client_key_file) = (Some(keys), Some(clients));
         }
         config.save(&dir.path().join("cluster.toml")).unwrap();
@@ -95,8 +93,10 @@ impl Site {
         let rules: String =
             pairs.iter().flat_map(|&(one, other)| [(one, other), (other, one)]).map(rule).collect();
         let chain = format!("chain cut {{ type filter hook input priority 0; {rules} }};");
-        run(Command::new("nft")
-            .arg(format!("add table ip site; delete table ip site; table ip site {{ {chain} }}")));
+        succeed(
+            Command::new("nft")
+                .arg(format!("add table ip site; delete table ip site; table ip site {{ {chain} }}")),
+        );
     }
 
     /// Waits until a replica has stored that all keys are committed.
@@ -105,7 +105,7 @@ impl Site {
         for _ in 0..2 {
             let before = history();
             self.client(TIMEOUT).put(&0_u32.to_le_bytes(), b"kept").unwrap();
-            wait_for("the stored commit number", || (history() != before).then_some(()));
+            wait_until("the stored commit number", || history() != before);
         }
     }
 
@@ -113,7 +113,7 @@ impl Site {
     pub fn copy(&self, id: usize) {
         let pid = self.replicas.get(&id).map(ReplicaProcess::pid);
         pid.into_iter().for_each(pause);
-        run(Command::new("cp").arg("-a").args([self.data(id), self.data(id).with_extension("copy")]));
+        succeed(Command::new("cp").arg("-a").args([self.data(id), self.data(id).with_extension("copy")]));
         pid.into_iter().for_each(|pid| signal(pid, libc::SIGCONT));
     }
 
@@ -189,7 +189,7 @@ impl Site {
     }
 
     pub fn await_log(&self, id: usize, text: &str) {
-        wait_for(text, || self.has_logged(id, text).then_some(()));
+        wait_until(text, || self.has_logged(id, text));
     }
 
     pub fn client(&self, timeout: Duration) -> Client {

@@ -9,7 +9,6 @@
 mod nemesis;
 mod recorder;
 mod releases;
-mod site;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,30 +16,11 @@ use std::time::{Duration, Instant};
 
 use electrode::abi::Verdict;
 use electrode_replica::Membership;
-use electrode_testkit::by_tier;
-use paxos_demo::cli::BackendChoice;
-use paxos_demo::cluster::Spec;
-use paxos_demo::config::Durability;
 use paxos_demo::linearize::{BUDGET, check_keys};
 
 use self::nemesis::{Fault, Nemesis};
 use self::recorder::{Recorder, read_all};
-use self::site::Site;
-use crate::common::signal;
-
-/// Minimum completed requests per run, including writes of write-once keys.
-fn responses_min() -> u64 {
-    by_tier(11_000, 110_000)
-}
-
-/// Minimum operations on shared keys in the history.
-fn operations_min() -> usize {
-    by_tier(10_000, 100_000)
-}
-
-fn default_seconds() -> u64 {
-    by_tier(3, 12)
-}
+use crate::harness::*;
 
 /// The fault mix for five replicas.
 const ALL_FAULTS: &[Fault] = &[
@@ -67,7 +47,7 @@ fn env_number(name: &str, default: u64) -> u64 {
 }
 
 fn seconds() -> Duration {
-    Duration::from_secs(env_number("ELECTRODE_FAULTS_SECONDS", default_seconds()))
+    Duration::from_secs(env_number("ELECTRODE_FAULTS_SECONDS", by_tier(3, 12)))
 }
 
 fn seed() -> u64 {
@@ -76,38 +56,44 @@ fn seed() -> u64 {
     seed
 }
 
-fn spec(replicas: usize, backend: BackendChoice) -> Spec {
-    let mut spec = Spec::new(replicas).unwrap();
-    spec.program = crate::common::program();
-    spec.backend = backend;
-    spec
+/// A cluster on virtual hosts with link fault injection.
+struct Site {
+    // Dropped before the cluster's fabric.
+    faults: electrode::fabric::Faults,
+    cluster: Cluster,
+}
+
+impl Site {
+    fn start(spec: Spec) -> Self {
+        let cluster = start(spec);
+        Self { faults: cluster.fabric().unwrap().faults().unwrap(), cluster }
+    }
+
+    fn replicas(&self) -> usize {
+        self.cluster.config().replicas.len()
+    }
 }
 
 fn record(site: &Site, clients: usize, pause: Duration, seed: u64) -> Recorder {
     let readers = if site.cluster.config().follower_reads { site.replicas() } else { 0 };
-    Recorder::start(
-        site.cluster.client_socket().unwrap(),
-        &site.cluster.group(),
-        readers,
-        clients,
-        pause,
-        seed,
-    )
+    Recorder::start(&site.cluster, readers, clients, pause, seed)
 }
 
 /// Heals all faults, then checks convergence, acknowledged writes and linearizability.
 fn verify(mut site: Site, recorder: Recorder) {
+    // The responses include writes of write-once keys, and the operations do not.
+    let (responses_min, operations_min) = by_tier((11_000, 10_000), (110_000, 100_000));
     site.faults.heal().unwrap();
-    site.await_normal(site.replicas());
+    await_serving(&mut site.cluster, |_| true);
     // Each step has its own timeout, so a slow machine passes and a stalled cluster fails early.
     for step in 1..=10 {
-        let enough = || (recorder.answered() >= responses_min() / 10 * step).then_some(());
-        crate::common::wait_for("answers", enough);
+        let enough = || (recorder.answered() >= responses_min / 10 * step).then_some(());
+        wait_for("responses", enough);
     }
     let mut history = recorder.finish();
-    site.await_agreement();
+    await_agreement(&mut site.cluster);
     read_all(&site.cluster, &mut history);
-    site.await_agreement();
+    await_agreement(&mut site.cluster);
     let operations: usize = history.keys.values().map(Vec::len).sum();
     println!(
         "{} answered, {} unknown, {} refused, {} retries; {operations} operations on {} keys, {} written once; {:?}",
@@ -119,7 +105,7 @@ fn verify(mut site: Site, recorder: Recorder) {
         history.write_once.len(),
         site.faults.counts().unwrap()
     );
-    assert!(operations >= operations_min(), "{operations} operations are too few");
+    assert!(operations >= operations_min, "{operations} operations are too few");
     let histories = history.keys.iter().map(|(key, operations)| (*key, operations.as_slice()));
     if let Err(failure) = check_keys(histories, BUDGET) {
         panic!("{failure}");
@@ -137,30 +123,29 @@ fn run(spec: Spec, kinds: &'static [Fault], setup: impl FnOnce(&mut Site)) {
 }
 
 fn leader_kills(backend: BackendChoice) {
-    run(spec(3, backend), &[Fault::KillLeader, Fault::KillLeader, Fault::KillAny], |_| {});
+    run(virtual_hosts(3, backend), &[Fault::KillLeader, Fault::KillLeader, Fault::KillAny], |_| {});
 }
 
 fn mixed_faults(backend: BackendChoice) {
-    run(spec(5, backend), ALL_FAULTS, |_| {});
+    run(virtual_hosts(5, backend), ALL_FAULTS, |_| {});
 }
 
 fn follower_reads(backend: BackendChoice) {
-    run(Spec { follower_reads: true, leader_threads: 2, ..spec(5, backend) }, ALL_FAULTS, |_| {});
+    run(Spec { follower_reads: true, leader_threads: 2, ..virtual_hosts(5, backend) }, ALL_FAULTS, |_| {});
 }
 
 /// Varies the voters between three and five. Faults and a short timeout interrupt changes at any step.
 fn voters_change(backend: BackendChoice) {
     let (_exclusive, seed, stop) = (exclusive(), seed(), &AtomicBool::new(false));
-    let mut site = Site::start(Spec { observers: 2, durability: Durability::Process, ..spec(5, backend) });
+    let mut site =
+        Site::start(Spec { observers: 2, durability: Durability::Process, ..virtual_hosts(5, backend) });
     let recorder = record(&site, 24, Duration::from_millis(2), seed);
     let config = site.cluster.config();
-    let members = site.cluster.fabric().unwrap().host(0).netns().run(|| Membership::connect(config));
+    let members = host_netns(&site.cluster, 0).run(|| Membership::connect(config));
     let mut members = members.unwrap().unwrap().timeout(Duration::from_millis(500));
     let operate = move || {
         let (mut rng, mut changes, since) = (fastrand::Rng::with_seed(seed), 0, Instant::now());
-        while !stop.load(Ordering::Relaxed)
-            || changes < 10 && since.elapsed() < seconds() + crate::common::TIMEOUT
-        {
+        while !stop.load(Ordering::Relaxed) || changes < 10 && since.elapsed() < seconds() + TIMEOUT {
             let (list, id) = (members.list().unwrap(), rng.usize(0..5));
             let can_demote = list.iter().filter(|member| member.votes).count() > 3;
             changes += u32::from(if list[id].votes {
@@ -172,7 +157,7 @@ fn voters_change(backend: BackendChoice) {
         changes
     };
     let changes = std::thread::scope(|scope| {
-        let (operator, _stop) = (scope.spawn(operate), crate::common::StopOnDrop(stop));
+        let (operator, _stop) = (scope.spawn(operate), StopOnDrop(stop));
         Nemesis::new(ALL_FAULTS, seed).run(&mut site, seconds());
         stop.store(true, Ordering::Relaxed);
         operator.join().unwrap()
@@ -184,8 +169,7 @@ fn voters_change(backend: BackendChoice) {
 
 /// Small kernel logs and paused followers keep the logs full.
 fn full_logs(backend: BackendChoice) {
-    let mut spec = spec(3, backend);
-    spec.log_slots = 64;
+    let spec = Spec { log_slots: 64, ..virtual_hosts(3, backend) };
     let kinds = &[Fault::PauseFollower, Fault::PauseFollower, Fault::Noise, Fault::KillAny];
     run(spec, kinds, |site| {
         if backend == BackendChoice::Ebpf {
@@ -197,13 +181,13 @@ fn full_logs(backend: BackendChoice) {
 /// Pauses a follower repeatedly until its kernel log has overflowed.
 fn starve_until_full(site: &mut Site) {
     let since = Instant::now();
-    let follower = (site.leader().expect("no fault was injected yet") + 1) % site.replicas();
+    let follower = (poll_leader(&site.cluster).expect("no fault was injected yet") + 1) % site.replicas();
     let full = |site: &mut Site| {
-        let status = site.statuses().swap_remove(follower);
+        let status = poll_statuses(&site.cluster).swap_remove(follower);
         status.is_some_and(|status| status.node.verdicts.contains_key(Verdict::PassLogFull.name()))
     };
     while !full(site) {
-        assert!(since.elapsed() < crate::common::TIMEOUT, "the log of replica {follower} does not fill");
+        assert!(since.elapsed() < TIMEOUT, "the log of replica {follower} does not fill");
         let pid = site.cluster.pid(follower).expect("no replica was killed yet");
         signal(pid, libc::SIGSTOP);
         std::thread::sleep(Duration::from_millis(200));
@@ -222,8 +206,7 @@ fn kill_all_in_process_mode(backend: BackendChoice) {
 /// Repeatedly kills and restarts all replicas at once.
 fn kill_all(backend: BackendChoice, durability: Durability) {
     let _exclusive = exclusive();
-    let mut spec = spec(3, backend);
-    spec.durability = durability;
+    let spec = Spec { durability, ..virtual_hosts(3, backend) };
     let seed = seed();
     let mut site = Site::start(spec);
     // Many concurrent clients share each sync.
@@ -238,36 +221,15 @@ fn kill_all(backend: BackendChoice, durability: Durability) {
             site.cluster.kill(id).unwrap();
             site.cluster.restart(id).unwrap();
         }
-        site.await_normal(3);
+        await_serving(&mut site.cluster, |_| true);
     }
     verify(site, recorder);
 }
 
-macro_rules! on_both_backends {
-    ($($run:ident: $udp:ident, $ebpf:ident;)*) => { $(
-        #[test]
-        #[ignore = "full tier"]
-        fn $udp() {
-            if crate::common::privileged(stringify!($udp)) {
-                $run(BackendChoice::Udp);
-            }
-        }
-
-        #[test]
-        fn $ebpf() {
-            if crate::common::privileged(stringify!($ebpf)) {
-                $run(BackendChoice::Ebpf);
-            }
-        }
-    )* };
-}
-
-on_both_backends! {
-    leader_kills: leaders_die_over_udp, leaders_die_over_ebpf;
-    mixed_faults: everything_happens_over_udp, everything_happens_over_ebpf;
-    follower_reads: everybody_reads_over_udp, everybody_reads_over_ebpf;
-    voters_change: voters_change_over_udp, voters_change_over_ebpf;
-    full_logs: logs_are_full_over_udp, logs_are_full_over_ebpf;
-    kill_all_in_disk_mode: all_die_at_once_over_udp, all_die_at_once_over_ebpf;
-    kill_all_in_process_mode: all_processes_die_at_once_over_udp, all_processes_die_at_once_over_ebpf;
-}
+over_both_backends!(leader_kills);
+over_both_backends!(mixed_faults);
+over_both_backends!(follower_reads);
+over_both_backends!(voters_change);
+over_both_backends!(full_logs);
+over_both_backends!(kill_all_in_disk_mode);
+over_both_backends!(kill_all_in_process_mode);

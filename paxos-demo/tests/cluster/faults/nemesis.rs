@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use electrode::fabric::LinkFaults;
 
-use super::site::Site;
-use crate::common::signal;
+use super::Site;
+use crate::harness::*;
 
 /// A kind of fault. Listing one twice doubles its probability.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl Nemesis {
     }
 
     /// Injects faults for `duration`, then heals the network.
-    pub fn run(&mut self, site: &mut Site, duration: Duration) {
+    pub(super) fn run(&mut self, site: &mut Site, duration: Duration) {
         while self.started.elapsed() < duration {
             let kind = self.kinds[self.rng.usize(0..self.kinds.len())];
             self.inject(site, kind);
@@ -64,7 +64,7 @@ impl Nemesis {
     fn inject(&mut self, site: &mut Site, kind: Fault) {
         println!("{:7.3} {kind:?}", self.started.elapsed().as_secs_f64());
         let count = site.replicas();
-        let leader = site.leader().unwrap_or_else(|| self.rng.usize(0..count));
+        let leader = poll_leader(&site.cluster).unwrap_or_else(|| self.rng.usize(0..count));
         let random_replica = self.rng.usize(0..count);
         let follower = (leader + self.rng.usize(1..count)) % count;
         match kind {
@@ -115,7 +115,7 @@ impl Nemesis {
 
     /// Waits for earlier recoveries first: in `memory` mode, only a minority may be down or recovering.
     fn kill(&mut self, site: &mut Site, ids: &[usize]) {
-        site.await_normal(site.replicas());
+        await_serving(&mut site.cluster, |_| true);
         for id in ids {
             site.cluster.kill(*id).unwrap();
         }

@@ -74,14 +74,8 @@ pub struct Recorder {
 impl Recorder {
     /// Starts clients that wait for `pause` between requests. Half of them have a short timeout, to produce
     /// unknown outcomes. Reads are spread over the first `readers` members, or go to the leader if that is 0.
-    pub fn start(
-        socket: UdpSocket,
-        group: &Group,
-        readers: usize,
-        clients: usize,
-        pause: Duration,
-        seed: u64,
-    ) -> Self {
+    pub fn start(cluster: &Cluster, readers: usize, clients: usize, pause: Duration, seed: u64) -> Self {
+        let (socket, group) = (cluster.client_socket().unwrap(), cluster.group());
         let stop = Arc::new(AtomicBool::new(false));
         let answered = Arc::new(AtomicU64::new(0));
         let (stopped, count) = (Arc::clone(&stop), Arc::clone(&answered));
@@ -303,7 +297,7 @@ impl Run {
     fn complete(&mut self, i: usize, response: Option<Answer>) {
         let now = self.time();
         let client = &mut self.clients[i];
-        match client.task.take().expect("a session under way has a task") {
+        match client.task.take().expect("a busy session has a task") {
             Task::Shared { key, request } => {
                 let operation = NumberOperation {
                     called: client.invoked_at,
@@ -340,9 +334,7 @@ pub fn encode(key: &[u8], request: Request) -> Vec<u8> {
         Request::Del => Command::Del { key },
         Request::IncrBy(delta) => Command::IncrBy { key, delta },
     };
-    let mut bytes = Vec::new();
-    command.encode(&mut bytes).expect("short keys");
-    bytes
+    command.encoded().expect("short keys")
 }
 
 pub fn decode(result: &[u8]) -> Answer {
@@ -353,7 +345,7 @@ pub fn decode(result: &[u8]) -> Answer {
         Outcome::Value(value) => Answer::Number(
             std::str::from_utf8(value).unwrap().parse().expect("numbers are all that is written"),
         ),
-        other => panic!("{other:?} is no answer to any of these requests"),
+        other => panic!("{other:?} is an unexpected response"),
     }
 }
 

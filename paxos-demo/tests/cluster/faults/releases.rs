@@ -8,13 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use paxos_demo::cli::BackendChoice;
-use paxos_demo::config::Durability;
-
+use super::Site;
 use super::recorder::Recorder;
-use super::site::Site;
-use super::{ALL_FAULTS, exclusive, record, run, seed, spec, verify};
-use crate::common::{self, Redis, signal};
+use super::{ALL_FAULTS, exclusive, record, run, seed, verify};
+use crate::harness::*;
 
 /// Requests that must complete before the next member is replaced.
 const RESPONSES_MIN: u64 = 3000;
@@ -30,7 +27,7 @@ fn old_program() -> PathBuf {
 
 /// Exercises the clients of both releases and every member's Redis port.
 fn exercise_clients(site: &Site, round: usize) {
-    for (program, other) in [(common::program(), old_program()), (old_program(), common::program())] {
+    for (program, other) in [(program(), old_program()), (old_program(), program())] {
         let value = format!("{round} of {}", program.display());
         assert_eq!(client(site, &program, &["put", "release", &value]), "OK");
         assert_eq!(client(site, &other, &["get", "release"]), value);
@@ -40,7 +37,7 @@ fn exercise_clients(site: &Site, round: usize) {
         client(site, &program, &["status", "--json"]);
     }
     for id in 0..site.replicas() {
-        let mut redis = Redis::connect(site.cluster.resp_address(id).expect("the spec has a Redis port"));
+        let mut redis = connect_redis(&site.cluster, id);
         let (key, large) = (format!("redis{round}-{id}"), "x".repeat(LARGE_BYTES / 8));
         assert_eq!(redis.call(&["SET", &key, "41", "NX", "PX", "100000"]), "+OK");
         assert_eq!(redis.call(&["INCR", &key]), ":42");
@@ -55,32 +52,29 @@ fn client(site: &Site, program: &Path, request: &[&str]) -> String {
     let mut command = Command::new(program);
     command.arg("client").arg("--config").arg(site.cluster.config_path());
     command.arg("--netns").arg(site.cluster.client_netns().expect("tests on virtual hosts"));
-    let output = command.args(request).output().unwrap();
-    let error = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{} client {request:?}: {error}", program.display());
-    String::from_utf8(output.stdout).unwrap().trim_end().to_owned()
+    stdout(&succeed(command.args(request))).trim_end().to_owned()
 }
 
 /// Restarts a replica with another binary as an operator would, and waits until the next one is safe to stop.
 fn replace(site: &mut Site, id: usize, program: &Path) {
     println!("replica {id} restarts as {}", program.display());
     signal(site.cluster.pid(id).unwrap(), libc::SIGTERM);
-    common::wait_for("the replica to exit", || site.cluster.has_ended(id).then_some(()));
+    wait_until("the replica to exit", || site.cluster.has_ended(id));
     site.cluster.kill(id).unwrap();
     site.cluster.use_program(id, program.to_owned());
     site.cluster.restart(id).unwrap();
-    client(site, &common::program(), &["status", "--wait", "safe"]);
-    site.await_normal(site.replicas());
+    client(site, &crate::common::program(), &["status", "--wait", "safe"]);
+    await_serving(&mut site.cluster, |_| true);
 }
 
 /// Replaces all members, the leader last.
 fn replace_all(site: &mut Site, program: &Path, recorder: &Recorder) {
-    let leader = site.leader().expect("all are in normal operation");
+    let leader = poll_leader(&site.cluster).expect("all are in normal operation");
     for round in 1..=site.replicas() {
         replace(site, (leader + round) % site.replicas(), program);
         exercise_clients(site, round);
         let target = recorder.answered() + RESPONSES_MIN;
-        common::wait_for("answers", || (recorder.answered() >= target).then_some(()));
+        wait_until("responses", || recorder.answered() >= target);
     }
 }
 
@@ -99,31 +93,31 @@ fn snapshots(site: &Site) -> Vec<BTreeSet<OsString>> {
 fn write_until_snapshots(site: &Site) {
     let before = snapshots(site);
     let mut client = site.cluster.client().unwrap();
-    common::wait_for("snapshots", || {
+    wait_until("snapshots", || {
         client.put(b"large", &[b'x'; LARGE_BYTES]).unwrap();
-        snapshots(site).iter().zip(&before).all(|(now, before)| now != before).then_some(())
+        snapshots(site).iter().zip(&before).all(|(now, before)| now != before)
     });
 }
 
 /// Repeated warnings would hide important ones.
 fn assert_few_warnings(site: &Site) {
     for id in 0..site.replicas() {
-        let log = site.cluster.config_path().with_file_name(format!("replica-{id}.log"));
-        let log = std::fs::read_to_string(log).unwrap();
+        let log = replica_log(&site.cluster, id);
         let warnings: Vec<_> =
             log.lines().filter(|line| line.starts_with("warning: ") || line.contains(" WARN ")).collect();
         assert!(warnings.len() <= WARNINGS_MAX, "replica {id} logged too many warnings: {warnings:#?}");
     }
 }
 
+fn start_old_release(durability: Durability, backend: BackendChoice) -> Site {
+    let resp_port = Some(free_ports(3));
+    Site::start(Spec { durability, resp_port, program: old_program(), ..virtual_hosts(3, backend) })
+}
+
 fn upgrade_and_back(durability: Durability, backend: BackendChoice) {
     let _exclusive = exclusive();
-    let (seed, old, new) = (seed(), old_program(), common::program());
-    let mut spec = spec(3, backend);
-    spec.durability = durability;
-    spec.resp_port = Some(common::free_ports(3));
-    spec.program.clone_from(&old);
-    let mut site = Site::start(spec);
+    let (seed, old, new) = (seed(), old_program(), program());
+    let mut site = start_old_release(durability, backend);
     let recorder = record(&site, 24, Duration::from_millis(2), seed);
     for program in [&new, &old, &new] {
         if durability == Durability::Disk {
@@ -139,29 +133,29 @@ fn upgrade_and_back(durability: Durability, backend: BackendChoice) {
 /// Only `member upgrade` raises the protocol version, which rules out a downgrade.
 fn upgrade_protocol(site: &mut Site) {
     let count = |site: &Site, version| {
-        client(site, &common::program(), &["status"]).matches(&format!("protocol version {version}")).count()
+        client(site, &program(), &["status"]).matches(&format!("protocol version {version}")).count()
     };
     // A release that has the command starts its groups at version 3.
     let has_upgrade =
         Command::new(old_program()).args(["member", "upgrade", "--help"]).output().unwrap().status.success();
     assert_eq!(count(site, if has_upgrade { 3 } else { 1 }), site.replicas());
-    let mut upgrade = Command::new(common::program());
+    let mut upgrade = Command::new(program());
     upgrade.args(["member", "upgrade", "--config"]).arg(site.cluster.config_path());
-    upgrade.arg("--netns").arg(site.cluster.fabric().expect("tests on virtual hosts").host(0).netns().path());
+    upgrade.arg("--netns").arg(host_netns(&site.cluster, 0).path());
     assert!(upgrade.status().unwrap().success());
-    common::wait_for("the new version", || (count(site, 3) == site.replicas()).then_some(()));
+    wait_until("the new version", || count(site, 3) == site.replicas());
     exercise_clients(site, 0);
 }
 
 /// Injects all faults into an authenticated, half-upgraded cluster. Both releases must reach the same state.
 fn mixed_faults_half_upgraded(durability: Durability, backend: BackendChoice) {
-    let mut spec = spec(5, backend);
+    let mut spec = virtual_hosts(5, backend);
     spec.durability = durability;
     spec.authenticated = true;
     spec.program = old_program();
     run(spec, ALL_FAULTS, |site| {
         for id in [0, 3] {
-            replace(site, id, &common::program());
+            replace(site, id, &program());
         }
     });
 }
@@ -169,14 +163,10 @@ fn mixed_faults_half_upgraded(durability: Durability, backend: BackendChoice) {
 /// WATCH is rejected while a member runs 0.1.0. Once it has been used, that release refuses the data directory.
 fn watch_needs_full_upgrade(durability: Durability, backend: BackendChoice) {
     let _exclusive = exclusive();
-    let (old, new) = (old_program(), common::program());
-    let mut spec = spec(3, backend);
-    spec.durability = durability;
-    spec.resp_port = Some(common::free_ports(3));
-    spec.program.clone_from(&old);
-    let mut site = Site::start(spec);
+    let (old, new) = (old_program(), program());
+    let mut site = start_old_release(durability, backend);
     let watch = |site: &Site, id| {
-        let mut client = Redis::connect(site.cluster.resp_address(id).expect("the spec has a Redis port"));
+        let mut client = connect_redis(&site.cluster, id);
         let reply = client.call(&["WATCH", "k"]);
         (reply, client)
     };
@@ -187,26 +177,26 @@ fn watch_needs_full_upgrade(durability: Durability, backend: BackendChoice) {
             assert!(reply.starts_with("-ERR this command requires that every replica"), "{reply}");
         }
     }
-    let mut client = common::wait_for("a watched key", || {
+    let mut client = wait_for("a watched key", || {
         let (reply, client) = watch(&site, 0);
         (reply == "+OK").then_some(client)
     });
     client.send(b"MULTI\r\nSET k v\r\nEXEC\r\n");
     assert_eq!([0; 4].map(|_| client.reply()), ["+OK", "+QUEUED", "*1", "+OK"]);
 
-    site.await_agreement();
+    await_agreement(&mut site.cluster);
     signal(site.cluster.pid(2).unwrap(), libc::SIGTERM);
-    common::wait_for("the replica to exit", || site.cluster.has_ended(2).then_some(()));
+    wait_until("the replica to exit", || site.cluster.has_ended(2));
     site.cluster.kill(2).unwrap();
     site.cluster.use_program(2, old);
     site.cluster.restart(2).unwrap();
-    common::wait_for("the old release to exit", || site.cluster.has_ended(2).then_some(()));
+    wait_until("the old release to exit", || site.cluster.has_ended(2));
     let log = site.cluster.log_tail(2).unwrap();
     assert!(log.contains("schema 4, this program writes 3"), "{log}");
     site.cluster.kill(2).unwrap();
     site.cluster.use_program(2, new);
     site.cluster.restart(2).unwrap();
-    site.await_agreement();
+    await_agreement(&mut site.cluster);
 }
 
 macro_rules! with_another_release {
@@ -214,7 +204,7 @@ macro_rules! with_another_release {
         #[test]
         #[ignore = "needs the program of another release: scripts/releases runs it"]
         fn $name() {
-            assert!(common::privileged(stringify!($name)), "run it as root");
+            assert!(privileged(stringify!($name)), "run it as root");
             $run(Durability::$durability, BackendChoice::$backend);
         }
     )* };

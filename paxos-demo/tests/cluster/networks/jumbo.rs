@@ -7,8 +7,7 @@ const VALUE_BYTES: usize = 7000;
 const WRITES: u64 = 50;
 
 fn jumbo_cluster(backend: BackendChoice, change: impl FnOnce(&mut Spec)) -> Cluster {
-    let mut spec = Spec::new(MEMBERS).unwrap();
-    (spec.program, spec.backend, spec.mtu, spec.log_slots) = (program(), backend, 9000, 1024);
+    let mut spec = Spec { mtu: 9000, log_slots: 1024, ..virtual_hosts(MEMBERS, backend) };
     change(&mut spec);
     start(spec)
 }
@@ -22,28 +21,24 @@ fn write_long(cluster: &Cluster, round: u8) -> (u64, u64) {
     for key in 0..WRITES {
         assert_eq!(client.get(format!("long {key}").as_bytes()).unwrap(), Some(value(key)), "{key}");
     }
-    let after = wait_for("all to apply the same", || {
-        let all = statuses(cluster);
-        all.iter().all(|status| status.replica.applied == all[0].replica.applied).then_some(all)
-    });
+    let after = await_applied(cluster);
     assert!(after.iter().all(|status| status.replica.digest == after[0].replica.digest));
-    let [acks_before, acks] =
-        [&before, &after].map(|all| all.iter().map(|member| count(member, "tx_ack")).sum::<u64>());
+    let [acks_before, acks] = [&before, &after].map(|all| total(all, "tx_ack"));
     ((after[0].replica.applied.0 - before[0].replica.applied.0) / WRITES, acks.saturating_sub(acks_before))
 }
 
 fn await_jumbo_frames(cluster: &Cluster, backend: BackendChoice) {
-    wait_for("one op per value, acknowledged by both kernels", || {
+    wait_until("one op per value, acknowledged by both kernels", || {
         let (ops, acks) = write_long(cluster, 1);
-        (ops == 1 && (backend == BackendChoice::Udp || acks >= 2 * WRITES)).then_some(())
+        ops == 1 && (backend == BackendChoice::Udp || acks >= 2 * WRITES)
     });
 }
 
 fn jumbo_frames_need_all_members(backend: BackendChoice) {
     let mut cluster = jumbo_cluster(backend, |spec| {
-        (spec.authenticated, spec.durability) = (true, paxos_demo::config::Durability::Disk);
+        (spec.authenticated, spec.durability) = (true, Durability::Disk);
     });
-    wait_for("one op per value", || (write_long(&cluster, 1).0 == 1).then_some(()));
+    wait_until("one op per value", || write_long(&cluster, 1).0 == 1);
     let first = leader(&cluster);
     wait_for_log(&cluster, first, "Prepares use jumbo frames, with up to 8848 bytes");
 
@@ -53,8 +48,7 @@ fn jumbo_frames_need_all_members(backend: BackendChoice) {
     cluster.kill(plain).unwrap();
     cluster.client().unwrap().put(b"missed", &[7; VALUE_BYTES]).unwrap();
     std::fs::write(&path, text.replace("mtu = 9000\n", "")).unwrap();
-    cluster.restart(plain).unwrap();
-    cluster.await_ready(TIMEOUT, &Stop::default()).unwrap();
+    restart(&mut cluster, plain);
     assert!(write_long(&cluster, 2).0 >= 6);
     wait_for_log(&cluster, first, "Prepares use standard frames until every member");
 
@@ -62,43 +56,31 @@ fn jumbo_frames_need_all_members(backend: BackendChoice) {
     for id in [plain, first] {
         under_load(cluster.client().unwrap(), || restart(&mut cluster, id));
     }
-    wait_for("one op per value", || (write_long(&cluster, 3).0 == 1).then_some(()));
+    wait_until("one op per value", || write_long(&cluster, 3).0 == 1);
     assert_eq!(cluster.client().unwrap().get(b"missed").unwrap(), Some(vec![7; VALUE_BYTES]));
 }
 
-over_both!(jumbo_frames_need_all_members: jumbo_frames_come_and_go_member_by_member_over_udp, jumbo_frames_come_and_go_member_by_member_over_ebpf);
+over_both_backends!(jumbo_frames_need_all_members);
 
 fn switch_without_jumbo_frames_is_detected(backend: BackendChoice) {
     let cluster = jumbo_cluster(backend, |_| {});
     await_jumbo_frames(&cluster, backend);
-    let set_switch_mtu = |mtu: &str| {
-        let fabric = cluster.fabric().unwrap();
-        for host in 0..MEMBERS {
-            let mut ip = fabric.switch().command("ip");
-            assert!(
-                ip.args(["link", "set", &fabric.port_name(host), "mtu", mtu]).status().unwrap().success()
-            );
-        }
-    };
-    set_switch_mtu("1500");
+    set_switch_mtu(&cluster, "1500");
     assert!(write_long(&cluster, 2).0 >= 6);
-    let logs = || (0..MEMBERS).map(|id| cluster.config_path().with_file_name(format!("replica-{id}.log")));
     let advice = "Check that every switch supports jumbo frames";
-    assert!(logs().any(|log| std::fs::read_to_string(log).unwrap().contains(advice)));
-    set_switch_mtu("9000");
+    assert!((0..MEMBERS).any(|id| replica_log(&cluster, id).contains(advice)));
+    set_switch_mtu(&cluster, "9000");
     await_jumbo_frames(&cluster, backend);
 }
 
-over_both!(switch_without_jumbo_frames_is_detected: a_switch_without_jumbo_frames_is_found_out_over_udp, a_switch_without_jumbo_frames_is_found_out_over_ebpf);
+over_both_backends!(switch_without_jumbo_frames_is_detected);
 
 /// At XDP, a jumbo frame spans several pages.
 #[cfg(feature = "ebpf")]
 #[test]
 fn every_hook_acknowledges_jumbo_frames() {
     use paxos_demo::cli::HookChoice;
-    if !privileged("every_hook_acknowledges_jumbo_frames") {
-        return;
-    }
+    require_root!();
     for hook in [HookChoice::Tc, HookChoice::Xdp, HookChoice::XdpGeneric] {
         for authenticated in [false, true] {
             let cluster = jumbo_cluster(BackendChoice::Ebpf, |spec| {

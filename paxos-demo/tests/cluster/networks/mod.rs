@@ -1,57 +1,24 @@
 //! Clusters whose network is reconfigured while they serve.
 
-/// The two tests of a scenario: over kernel UDP, and on the fast path.
-macro_rules! over_both {
-    ($scenario:ident: $udp:ident, $ebpf:ident) => {
-        #[test]
-        #[ignore = "full tier"]
-        fn $udp() {
-            if privileged(stringify!($udp)) {
-                $scenario(BackendChoice::Udp);
-            }
-        }
-
-        #[cfg(feature = "ebpf")]
-        #[test]
-        fn $ebpf() {
-            if privileged(stringify!($ebpf)) {
-                $scenario(BackendChoice::Ebpf);
-            }
-        }
-    };
-}
-
 mod jumbo;
 mod mtu;
 mod rules;
 
-use std::process::Command;
-
-use crate::common::network::{
-    count, covers_most_writes, interface_detecting_program, ip, leader, nft, statuses, under_load,
-    wait_for_log, write_and_verify,
-};
-use crate::common::{Redis, TIMEOUT, free_ports, privileged, program, signal, start, wait_for};
-use paxos_demo::cli::BackendChoice;
-use paxos_demo::cluster::{Cluster, Spec};
-use paxos_demo::stop::Stop;
+use crate::harness::*;
 
 const MEMBERS: usize = 3;
 
-fn cluster(backend: BackendChoice) -> Cluster {
-    let mut spec = Spec::new(MEMBERS).unwrap();
-    (spec.program, spec.backend) = (program(), backend);
-    start(spec)
-}
-
-fn restart(cluster: &mut Cluster, id: usize) {
-    cluster.kill(id).unwrap();
-    cluster.restart(id).unwrap();
-    cluster.await_ready(TIMEOUT, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
+/// Starts a cluster and writes to it, so that all neighbours are resolved. Also returns the client and the leader.
+fn warmed_up(spec: Spec) -> (Cluster, Client, usize) {
+    let cluster = start(spec);
+    let mut client = cluster.client().unwrap();
+    write_and_verify(&cluster, &mut client, 1);
+    let leader = leader(&cluster);
+    (cluster, client, leader)
 }
 
 fn unreachable_member_is_reported(backend: BackendChoice) {
-    let cluster = cluster(backend);
+    let cluster = start(virtual_hosts(MEMBERS, backend));
     let leader = leader(&cluster);
     let cut = (leader + 1) % MEMBERS;
     under_load(cluster.client().unwrap(), || {
@@ -65,15 +32,12 @@ fn unreachable_member_is_reported(backend: BackendChoice) {
     assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
 }
 
-over_both!(unreachable_member_is_reported: a_member_that_cannot_be_reached_is_named_over_udp, a_member_that_cannot_be_reached_is_named_over_ebpf);
+over_both_backends!(unreachable_member_is_reported);
 
 /// An input rule drops a member's traffic, except for the Prepares that its kernel program handles first. The
 /// leader reports the member, and the member reports its peers after a restart.
 fn blocked_port_is_reported(backend: BackendChoice) {
-    let mut cluster = cluster(backend);
-    let mut client = cluster.client().unwrap();
-    write_and_verify(&cluster, &mut client, 1);
-    let leader = leader(&cluster);
+    let (mut cluster, mut client, leader) = warmed_up(virtual_hosts(MEMBERS, backend));
     let closed = (leader + 1) % MEMBERS;
     let own = cluster.config().replicas[closed];
     let drop_rule = format!(
@@ -97,32 +61,24 @@ fn blocked_port_is_reported(backend: BackendChoice) {
             &format!("Local address {own}, remote address {}", cluster.config().replicas[leader]),
         );
         nft(&cluster, closed, "delete table inet t");
-        cluster.await_ready(TIMEOUT, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
+        await_ready(&mut cluster);
     });
     let acks = write_and_verify(&cluster, &mut client, 2);
     assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
 }
 
-over_both!(blocked_port_is_reported: a_closed_port_is_named_over_udp, a_closed_port_is_named_over_ebpf);
+over_both_backends!(blocked_port_is_reported);
 
 #[cfg(feature = "ebpf")]
 #[test]
 fn bypassed_fast_path_is_reported() {
-    if !privileged("bypassed_fast_path_is_reported") {
-        return;
-    }
-    let mut spec = Spec::new(MEMBERS).unwrap();
-    (spec.program, spec.backend) = (program(), BackendChoice::Ebpf);
+    require_root!();
+    let mut spec = virtual_hosts(MEMBERS, BackendChoice::Ebpf);
     spec.tc = paxos_demo::cli::TcChoice::Clsact;
     let cluster = start(spec);
     let mut client = cluster.client().unwrap();
-    let is_follower =
-        |status: &paxos_demo::node::NodeStatus| status.replica.role == paxos_demo::status::RoleName::Follower;
-    let follower = statuses(&cluster).iter().position(is_follower).unwrap();
-    let tc = |arguments: &[&str]| {
-        let mut tc = cluster.fabric().unwrap().host(follower).netns().command("tc");
-        assert!(tc.args(arguments).status().unwrap().success(), "{arguments:?}");
-    };
+    let follower = (leader(&cluster) + 1) % MEMBERS;
+    let tc = |arguments: &[&str]| succeed(host_netns(&cluster, follower).command("tc").args(arguments));
     let mut await_bypassed = |is_bypassed: bool| {
         wait_for("the replica to notice", || {
             client.put(b"key", b"value").unwrap();
@@ -147,7 +103,7 @@ fn bypassed_fast_path_is_reported() {
 
         // A leader first notices that its broadcasts are no longer cloned.
         let leader = leader(&cluster);
-        let mut tc = cluster.fabric().unwrap().host(leader).netns().command("tc");
+        let mut tc = host_netns(&cluster, leader).command("tc");
         assert!(tc.args(["qdisc", "del", "dev", "eth0", "clsact"]).status().unwrap().success());
         wait_for_log(&cluster, leader, "detached the eBPF programs from eth0");
     });
@@ -156,10 +112,7 @@ fn bypassed_fast_path_is_reported() {
 
 /// A network manager may delete and recreate an interface. The programs must be attached to the new one.
 fn recreated_interface_is_reattached(backend: BackendChoice) {
-    let cluster = cluster(backend);
-    let mut client = cluster.client().unwrap();
-    write_and_verify(&cluster, &mut client, 1);
-    let leader = leader(&cluster);
+    let (cluster, mut client, leader) = warmed_up(virtual_hosts(MEMBERS, backend));
     let fabric = cluster.fabric().unwrap();
     for (round, host) in [(leader + 1) % MEMBERS, leader].into_iter().enumerate() {
         let (port, addr) = (fabric.port_name(host), fabric.host(host).addr());
@@ -179,24 +132,19 @@ fn recreated_interface_is_reattached(backend: BackendChoice) {
             continue;
         }
         wait_for_log(&cluster, host, "eth0 was removed or re-created");
-        wait_for("the fast path to be back", || {
+        wait_until("the fast path to be back", || {
             let acks = write_and_verify(&cluster, &mut client, 2 + round as u8);
-            covers_most_writes(acks).then_some(())
+            covers_most_writes(acks)
         });
-        wait_for("the status to report it", || {
-            statuses(&cluster)[host].node.bypassed.is_none().then_some(())
-        });
+        wait_until("the status to report it", || statuses(&cluster)[host].node.bypassed.is_none());
     }
 }
 
-over_both!(recreated_interface_is_reattached: an_interface_can_be_made_again_over_udp, an_interface_that_is_made_again_gets_its_programs_back);
+over_both_backends!(recreated_interface_is_reattached);
 
 /// Neighbour updates overflow the replica's netlink socket, and the relevant update is among the lost ones.
 fn neighbours_resync_after_netlink_overflow(backend: BackendChoice) {
-    let cluster = cluster(backend);
-    let mut client = cluster.client().unwrap();
-    write_and_verify(&cluster, &mut client, 1);
-    let leader = leader(&cluster);
+    let (cluster, mut client, leader) = warmed_up(virtual_hosts(MEMBERS, backend));
     let fabric = cluster.fabric().unwrap();
     let (netns, follower) = (fabric.host(leader).netns(), fabric.host((leader + 1) % MEMBERS));
     let neighbour =
@@ -228,19 +176,14 @@ fn neighbours_resync_after_netlink_overflow(backend: BackendChoice) {
     assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
 }
 
-over_both!(neighbours_resync_after_netlink_overflow: a_storm_of_changes_harms_no_group_over_udp, a_storm_of_changes_leaves_the_fast_path_its_neighbours);
+over_both_backends!(neighbours_resync_after_netlink_overflow);
 
 /// The leader's address moves to a bridge over `eth0`, the next member's to `lo` (as with BGP), and the last
 /// member's to a macvlan.
 fn addresses_move_to_other_devices(backend: BackendChoice) {
     let temp = tempfile::tempdir().unwrap();
-    let mut spec = Spec::new(MEMBERS).unwrap();
-    (spec.program, spec.backend) = (interface_detecting_program(temp.path()), backend);
-    let mut cluster = start(spec);
-    let mut client = cluster.client().unwrap();
-    write_and_verify(&cluster, &mut client, 1);
-    let leader = leader(&cluster);
-    let copies = |cluster: &Cluster| count(&statuses(cluster)[leader], "clone_sent");
+    let spec = Spec { program: interface_detecting_program(temp.path()), ..virtual_hosts(MEMBERS, backend) };
+    let (mut cluster, mut client, leader) = warmed_up(spec);
     let devices: [(&[&str], &str, &str); MEMBERS] = [
         (&["link add upper type bridge", "link set eth0 master upper"], "upper", "upper"),
         (&[], "lo", "eth0"),
@@ -257,7 +200,7 @@ fn addresses_move_to_other_devices(backend: BackendChoice) {
             ip(&cluster, host, &format!("route replace 10.76.0.0/24 dev {route_device} src {addr}"));
             if address_device == "upper" {
                 // Otherwise the macvlan's parent answers its ARP requests.
-                let netns = cluster.fabric().unwrap().host(host).netns();
+                let netns = host_netns(&cluster, host);
                 let strict = || std::fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1");
                 netns.run(strict).unwrap().unwrap();
             }
@@ -266,19 +209,18 @@ fn addresses_move_to_other_devices(backend: BackendChoice) {
             }
         });
         if backend == BackendChoice::Ebpf {
-            wait_for("the fast path to be back", || {
-                let before = copies(&cluster);
-                let acks = write_and_verify(&cluster, &mut client, 2 + round as u8);
-                (covers_most_writes(acks) && covers_most_writes(copies(&cluster) - before)).then_some(())
-            });
+            wait_for_fast_path(&cluster, 2 + round as u8);
         }
         write_and_verify(&cluster, &mut client, 12 + round as u8);
     }
     // Restarted replicas detect the new interfaces too.
     for id in 0..MEMBERS {
-        let mut check = Command::new("nsenter");
-        check.arg(format!("--net={}", cluster.fabric().unwrap().host(id).netns().path().display()));
-        let check = check.arg(program()).arg("check").arg(cluster.config_path()).output().unwrap();
+        let check = host_netns(&cluster, id)
+            .command(program())
+            .arg("check")
+            .arg(cluster.config_path())
+            .output()
+            .unwrap();
         let device = if id == (leader + 1) % MEMBERS { "eth0" } else { "upper" };
         let report = String::from_utf8_lossy(&check.stdout);
         assert!(report.contains(&format!("local, on {device} (MTU")), "{report}");
@@ -288,15 +230,12 @@ fn addresses_move_to_other_devices(backend: BackendChoice) {
     assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
 }
 
-over_both!(addresses_move_to_other_devices: a_group_over_udp_goes_to_other_devices, the_fast_path_goes_to_other_devices);
+over_both_backends!(addresses_move_to_other_devices);
 
 /// With policy routing, only packets with the host's own source address have a route.
 fn source_based_routes_are_followed(backend: BackendChoice) {
-    let mut spec = Spec::new(MEMBERS).unwrap();
-    (spec.program, spec.backend, spec.resp_port) = (program(), backend, Some(free_ports(MEMBERS as u16)));
-    let cluster = start(spec);
-    let mut client = cluster.client().unwrap();
-    write_and_verify(&cluster, &mut client, 1);
+    let spec = Spec { resp_port: Some(free_ports(MEMBERS as u16)), ..virtual_hosts(MEMBERS, backend) };
+    let (cluster, mut client, _) = warmed_up(spec);
     for host in 0..MEMBERS {
         let own = cluster.config().replicas[host].ip();
         under_load(cluster.client().unwrap(), || {
@@ -305,7 +244,7 @@ fn source_based_routes_are_followed(backend: BackendChoice) {
             ip(&cluster, host, "route del 10.76.0.0/24 dev eth0");
             ip(&cluster, host, "route add unreachable 10.76.0.0/24");
         });
-        let mut redis = Redis::connect(cluster.resp_address(host).expect("the spec has a Redis port"));
+        let mut redis = connect_redis(&cluster, host);
         assert_eq!(redis.call(&["SET", "key", &host.to_string()]), "+OK", "clients at host {host}");
     }
     write_and_verify(&cluster, &mut client, 2);
@@ -313,4 +252,4 @@ fn source_based_routes_are_followed(backend: BackendChoice) {
     assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
 }
 
-over_both!(source_based_routes_are_followed: routes_that_go_by_the_sender_are_followed_over_udp, routes_that_go_by_the_sender_are_followed_by_the_fast_path);
+over_both_backends!(source_based_routes_are_followed);

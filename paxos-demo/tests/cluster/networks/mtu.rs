@@ -3,7 +3,7 @@
 use super::*;
 
 fn adapts_to_lower_mtu(backend: BackendChoice) {
-    let mut cluster = cluster(backend);
+    let mut cluster = start(virtual_hosts(MEMBERS, backend));
     let is_fast = |acks: u64| backend == BackendChoice::Udp || covers_most_writes(acks);
     let mut client = cluster.client().unwrap();
     assert!(is_fast(write_and_verify(&cluster, &mut client, 1)));
@@ -27,35 +27,24 @@ fn adapts_to_lower_mtu(backend: BackendChoice) {
     assert!(is_fast(acks), "{acks} acks");
 }
 
-over_both!(adapts_to_lower_mtu: a_group_over_udp_fits_itself_to_the_mtu, the_fast_path_fits_itself_to_the_mtu);
+over_both_backends!(adapts_to_lower_mtu);
 
 /// As in a misconfigured tunnel, oversized packets are dropped without an ICMP error.
 fn mtu_black_hole_is_detected(backend: BackendChoice) {
-    let mut spec = Spec::new(MEMBERS).unwrap();
-    (spec.program, spec.backend) = (program(), backend);
+    let mut spec = virtual_hosts(MEMBERS, backend);
     // This also covers the authentication of fragments.
     spec.authenticated = backend == BackendChoice::Ebpf;
-    let mut cluster = start(spec);
-    let mut client = cluster.client().unwrap();
-    write_and_verify(&cluster, &mut client, 1);
-    let set_switch_mtu = |cluster: &Cluster, mtu: &str| {
-        let fabric = cluster.fabric().unwrap();
-        for host in 0..MEMBERS {
-            let mut ip = fabric.switch().command("ip");
-            ip.args(["link", "set", &fabric.port_name(host), "mtu", mtu]);
-            assert!(ip.status().unwrap().success());
-        }
-    };
-    let follower = (leader(&cluster) + 1) % MEMBERS;
+    let (mut cluster, mut client, leader) = warmed_up(spec);
+    let follower = (leader + 1) % MEMBERS;
     under_load(cluster.client().unwrap(), || {
         set_switch_mtu(&cluster, "1400");
         cluster.kill(follower).unwrap();
         cluster.restart(follower).unwrap();
         wait_for_log(&cluster, follower, "large packets are lost between this replica and replica");
-        wait_for("the status to report the black hole", || {
-            (!statuses(&cluster)[follower].node.narrow.is_empty()).then_some(())
+        wait_until("the status to report the black hole", || {
+            !statuses(&cluster)[follower].node.narrow.is_empty()
         });
-        cluster.await_ready(TIMEOUT, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
+        await_ready(&mut cluster);
     });
     write_and_verify(&cluster, &mut client, 2);
     let acks = write_and_verify(&cluster, &mut client, 3);
@@ -66,4 +55,4 @@ fn mtu_black_hole_is_detected(backend: BackendChoice) {
     });
 }
 
-over_both!(mtu_black_hole_is_detected: a_network_that_swallows_long_packets_is_found_out_over_udp, a_network_that_swallows_long_packets_is_found_out_over_ebpf);
+over_both_backends!(mtu_black_hole_is_detected);

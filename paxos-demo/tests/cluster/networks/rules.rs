@@ -4,10 +4,7 @@ use super::*;
 
 /// Prepares to a member with an IPsec policy must pass the stack, which has no key here and drops them.
 fn ipsec_policy_is_not_bypassed(backend: BackendChoice) {
-    let cluster = cluster(backend);
-    let mut client = cluster.client().unwrap();
-    write_and_verify(&cluster, &mut client, 1);
-    let leader = leader(&cluster);
+    let (cluster, mut client, leader) = warmed_up(virtual_hosts(MEMBERS, backend));
     let protected = (leader + 1) % MEMBERS;
     let [from, to] = [leader, protected].map(|id| cluster.config().replicas[id].ip());
     let acked = || count(&statuses(&cluster)[protected], "tx_ack");
@@ -15,10 +12,10 @@ fn ipsec_policy_is_not_bypassed(backend: BackendChoice) {
     let before = under_load(cluster.client().unwrap(), || {
         ip(&cluster, leader, &format!("{policy} tmpl src {from} dst {to} proto esp mode transport"));
         // The leader learns of the policy asynchronously. After the first write that misses the member, none may reach it.
-        wait_for("the policy to take effect", || {
+        wait_until("the policy to take effect", || {
             let before = acked();
             client.put(b"probe", b"").unwrap();
-            (acked() == before).then_some(())
+            acked() == before
         });
         acked()
     });
@@ -30,14 +27,11 @@ fn ipsec_policy_is_not_bypassed(backend: BackendChoice) {
     assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
 }
 
-over_both!(ipsec_policy_is_not_bypassed: what_is_to_be_encrypted_does_not_leave_in_clear_over_udp, what_is_to_be_encrypted_does_not_leave_in_clear_on_the_fast_path);
+over_both_backends!(ipsec_policy_is_not_bypassed);
 
 /// Neither the broadcast template nor its clones would match an output rule for a member's address.
 fn output_rule_is_not_bypassed(backend: BackendChoice) {
-    let cluster = cluster(backend);
-    let mut client = cluster.client().unwrap();
-    write_and_verify(&cluster, &mut client, 1);
-    let leader = leader(&cluster);
+    let (cluster, mut client, leader) = warmed_up(virtual_hosts(MEMBERS, backend));
     let blocked = (leader + 1) % MEMBERS;
     let to = cluster.config().replicas[blocked];
     let acked = || count(&statuses(&cluster)[blocked], "tx_ack");
@@ -61,4 +55,4 @@ fn output_rule_is_not_bypassed(backend: BackendChoice) {
     assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
 }
 
-over_both!(output_rule_is_not_bypassed: a_member_that_an_output_rule_names_gets_nothing_over_udp, a_member_that_an_output_rule_names_gets_nothing_on_the_fast_path);
+over_both_backends!(output_rule_is_not_bypassed);

@@ -3,39 +3,20 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::common::{alive, children, privileged, program, run, signal, stderr, stdout, wait_for};
-use electrode_testkit::by_tier;
-use paxos_demo::config::Durability;
 use paxos_demo::report::{Report, Run, Summary};
+
+use crate::harness::*;
 
 #[test]
 fn bench_writes_report_and_plots() {
-    if !privileged("bench_writes_report_and_plots") {
-        return;
-    }
+    require_root!();
     let temp = tempfile::tempdir().unwrap();
-    let (json, plots) = (temp.path().join("report.json"), temp.path().join("plots"));
+    let plots = temp.path().join("plots");
     let backends = if cfg!(feature = "ebpf") { "udp,ebpf,udp-sendto" } else { "udp,udp-sendto" };
     let repeats: usize = by_tier(1, 2);
-    let output = run(&[
-        "bench",
-        "--replicas",
-        "3",
-        "--clients",
-        "2,4",
-        "--seconds",
-        "0.3",
-        "--repeat",
-        &repeats.to_string(),
-        "--backends",
-        backends,
-        "--json",
-        json.to_str().unwrap(),
-        "--plot",
-        plots.to_str().unwrap(),
-    ]);
-    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-    let report: Report = serde_json::from_str(&std::fs::read_to_string(&json).unwrap()).unwrap();
+    let line =
+        format!("bench --replicas 3 --clients 2,4 --seconds 0.3 --repeat {repeats} --backends {backends}");
+    let (report, output) = json_report::<Report>(cli(&line).arg("--plot").arg(&plots));
     let count = backends.split(',').count();
     assert_eq!(report.runs.len(), count * 2 * repeats);
     assert_eq!(report.summary.len(), (count - 1) * 2);
@@ -54,18 +35,10 @@ fn bench_writes_report_and_plots() {
 
 #[test]
 fn bench_compares_authentication() {
-    if !privileged("bench_compares_authentication") {
-        return;
-    }
-    let temp = tempfile::tempdir().unwrap();
-    let json = temp.path().join("report.json");
+    require_root!();
     let backends = if cfg!(feature = "ebpf") { "udp,ebpf" } else { "udp" };
     let line = format!("bench --replicas 3 --clients 4 --seconds 0.3 --repeat 1 --backends {backends}");
-    let mut arguments: Vec<&str> = line.split(' ').collect();
-    arguments.extend(["--authentication", "off,on", "--json", json.to_str().unwrap()]);
-    let output = run(&arguments);
-    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-    let report: Report = serde_json::from_str(&std::fs::read_to_string(&json).unwrap()).unwrap();
+    let (report, output) = json_report::<Report>(cli(&line).args(["--authentication", "off,on"]));
     for backend in backends.split(',') {
         let runs = report.runs.iter().filter(|run| run.backend == backend);
         assert_eq!(runs.map(|run| run.setting.authentication).collect::<Vec<_>>(), [false, true]);
@@ -78,17 +51,9 @@ fn bench_compares_authentication() {
 
 #[test]
 fn bench_compares_durability_and_reports_leader_cpu() {
-    if !privileged("bench_compares_durability_and_reports_leader_cpu") {
-        return;
-    }
-    let temp = tempfile::tempdir().unwrap();
-    let json = temp.path().join("report.json");
+    require_root!();
     let line = "bench --replicas 3 --clients 4 --seconds 0.3 --repeat 1 --backends udp --log-slots 1024";
-    let mut arguments: Vec<&str> = line.split(' ').collect();
-    arguments.extend(["--durability", "memory,disk", "--json", json.to_str().unwrap()]);
-    let output = run(&arguments);
-    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
-    let report: Report = serde_json::from_str(&std::fs::read_to_string(&json).unwrap()).unwrap();
+    let (report, output) = json_report::<Report>(cli(line).args(["--durability", "memory,disk"]));
     let settings = |run: &Run| (run.setting.durability, run.setting.log_slots);
     let settings: Vec<_> = report.runs.iter().map(settings).collect();
     assert_eq!(settings, [(Durability::Memory, 1024), (Durability::Disk, 1024)]);
@@ -114,8 +79,7 @@ fn plot_rejects_reports_of_different_commits() {
     let (one, other, out) = (report("aaaa"), report("bbbb"), temp.path().join("out"));
     let plot = |reports: &[&str]| run(&[&["plot", "--out", out.to_str().unwrap()], reports].concat());
     let output = plot(&[&one, &other]);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains("the commit differs (aaaa, bbbb)"), "{}", stderr(&output));
+    assert_exit(&output, 1, "the commit differs (aaaa, bbbb)");
     let output = plot(&[&one, &one]);
     assert_eq!(output.status.code(), Some(0), "nothing to draw is no failure");
     assert!(stderr(&output).contains("vary no parameter"), "{}", stderr(&output));
@@ -132,24 +96,16 @@ fn bench_script_rejects_unknown_comparison() {
 
 #[test]
 fn demo_succeeds() {
-    if !privileged("demo_succeeds") {
-        return;
-    }
-    let temp = tempfile::tempdir().unwrap();
-    let json = temp.path().join("demo.json");
-    let output = run(&["demo", "--replicas", "3", "--seconds", "0.3", "--json", json.to_str().unwrap()]);
-    assert_eq!(output.status.code(), Some(0), "{}{}", stdout(&output), stderr(&output));
+    require_root!();
+    let (report, output) = json_report::<Report>(&mut cli("demo --replicas 3 --seconds 0.3"));
     assert!(stdout(&output).contains("responses were correct"), "{}", stdout(&output));
     assert!(stdout(&output).contains("kernel UDP"), "{}", stdout(&output));
-    let report: Report = serde_json::from_str(&std::fs::read_to_string(&json).unwrap()).unwrap();
     assert_eq!(report.runs.iter().any(|run| run.backend == "ebpf"), cfg!(feature = "ebpf"));
 }
 
 #[test]
 fn interrupted_demo_cleans_up() {
-    if !privileged("interrupted_demo_cleans_up") {
-        return;
-    }
+    require_root!();
     // Interrupt it during startup and during the load.
     for after_ms in [5, 100, 400, 1500].into_iter().chain(by_tier(None, Some(3000))) {
         let temp = tempfile::tempdir().unwrap();
@@ -169,7 +125,7 @@ fn interrupted_demo_cleans_up() {
         // The signal kills the process until its handler is installed. Afterwards, it exits with 1.
         let code = wait_for("the demo to exit", || demo.try_wait().unwrap()).code();
         assert!(matches!(code, None | Some(1)), "after {after_ms} ms");
-        wait_for("the replicas to exit", || replicas.iter().all(|pid| !alive(*pid)).then_some(()));
+        wait_until("the replicas to exit", || replicas.iter().all(|pid| !alive(*pid)));
         assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 0, "after {after_ms} ms");
     }
 }
@@ -177,16 +133,12 @@ fn interrupted_demo_cleans_up() {
 #[cfg(feature = "ebpf")]
 #[test]
 fn bench_leaves_no_pins_on_host_bpffs() {
-    if !privileged("bench_leaves_no_pins_on_host_bpffs") {
-        return;
-    }
+    require_root!();
     let script = r#"
         set -e
         mount -t bpf bpf /sys/fs/bpf
         "$0" bench --backends ebpf --durability process --replicas 3 --clients 2 --seconds 0.1 --repeat 1
         test ! -e /sys/fs/bpf/electrode
     "#;
-    let output =
-        Command::new("unshare").args(["--mount", "sh", "-c", script]).arg(program()).output().unwrap();
-    assert!(output.status.success(), "{}", stderr(&output));
+    succeed(Command::new("unshare").args(["--mount", "sh", "-c", script]).arg(program()));
 }

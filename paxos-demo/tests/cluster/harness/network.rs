@@ -4,15 +4,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use paxos_demo::client::Client;
-use paxos_demo::cluster::Cluster;
-use paxos_demo::node::NodeStatus;
-use paxos_demo::status::RoleName;
-
-use super::{StopOnDrop, TIMEOUT, program, throttle, wait_for};
+use super::*;
 
 /// The number of keys that [`write_and_verify`] writes.
-pub const KEYS: u32 = 200;
+pub const VERIFIED_KEYS: u32 = 200;
 
 /// Runs `ip` on a virtual host.
 pub fn ip(cluster: &Cluster, host: usize, arguments: &str) {
@@ -21,21 +16,24 @@ pub fn ip(cluster: &Cluster, host: usize, arguments: &str) {
 
 /// Runs an `ip` command that the kernel may not support.
 pub fn try_ip(cluster: &Cluster, host: usize, arguments: &str) -> Result<(), String> {
-    let output = command(cluster, host, "ip").args(arguments.split(' ')).output().unwrap();
-    if output.status.success() {
-        Ok(())
-    } else {
-        Err(String::from_utf8_lossy(&output.stderr).trim().to_owned())
-    }
+    into_result(command(cluster, host, "ip").args(arguments.split(' ')).output().unwrap()).map(drop)
 }
 
 /// Runs `nft` on a virtual host.
 pub fn nft(cluster: &Cluster, host: usize, rules: &str) {
-    assert!(command(cluster, host, "nft").arg(rules).status().unwrap().success(), "{rules}");
+    succeed(command(cluster, host, "nft").arg(rules));
 }
 
 fn command(cluster: &Cluster, host: usize, program: &str) -> Command {
-    cluster.fabric().expect("virtual hosts").host(host).netns().command(program)
+    host_netns(cluster, host).command(program)
+}
+
+/// Sets the MTU of the members' switch ports, which then drop larger frames silently.
+pub fn set_switch_mtu(cluster: &Cluster, mtu: &str) {
+    let fabric = cluster.fabric().unwrap();
+    for host in 0..cluster.config().replicas.len() {
+        succeed(fabric.switch().command("ip").args(["link", "set", &fabric.port_name(host), "mtu", mtu]));
+    }
 }
 
 /// Writes a wrapper script that drops the `--interface` option of `Cluster`, so that members detect their interface.
@@ -48,40 +46,33 @@ pub fn interface_detecting_program(directory: &Path) -> PathBuf {
     path
 }
 
-pub fn statuses(cluster: &Cluster) -> Vec<NodeStatus> {
-    wait_for("all to answer", || cluster.statuses(TIMEOUT).unwrap().into_iter().collect())
-}
-
-pub fn leader(cluster: &Cluster) -> usize {
-    let is_leader = |status: &NodeStatus| status.replica.role == RoleName::Leader;
-    wait_for("a leader", || statuses(cluster).iter().position(is_leader))
-}
-
-pub fn count(status: &NodeStatus, name: &str) -> u64 {
-    let lookup = |counts: &std::collections::BTreeMap<String, u64>| counts.get(name).copied();
-    lookup(&status.node.verdicts).or_else(|| lookup(&status.node.endpoint)).unwrap_or(0)
-}
-
 /// Returns whether a count of kernel acks or copies is close to two per write. A few are lost while the path changes.
 pub fn covers_most_writes(count: u64) -> bool {
-    count > u64::from(KEYS) * 3 / 2
+    count > u64::from(VERIFIED_KEYS) * 3 / 2
 }
 
 /// Writes and reads back values that fill a datagram. Returns the number of kernel acks during that time.
 pub fn write_and_verify(cluster: &Cluster, client: &mut Client, round: u8) -> u64 {
     let before = statuses(cluster);
-    for key in 0..KEYS {
+    for key in 0..VERIFIED_KEYS {
         client.put(&key.to_le_bytes(), &[round; 1290]).unwrap();
     }
-    for key in 0..KEYS {
+    for key in 0..VERIFIED_KEYS {
         assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&[round; 1290][..]), "{key}");
     }
-    let after = wait_for("all to apply the same", || {
-        let all = statuses(cluster);
-        all.iter().all(|status| status.replica.applied == all[0].replica.applied).then_some(all)
+    let after = await_applied(cluster);
+    total(&after, "tx_ack").saturating_sub(total(&before, "tx_ack"))
+}
+
+/// Waits until writes are broadcast and acknowledged in the kernel.
+pub fn wait_for_fast_path(cluster: &Cluster, round: u8) {
+    let mut client = cluster.client().unwrap();
+    let copies = || total(&statuses(cluster), "clone_sent");
+    wait_until("the fast path", || {
+        let before = copies();
+        covers_most_writes(write_and_verify(cluster, &mut client, round))
+            && covers_most_writes(copies() - before)
     });
-    let acks = |all: &[NodeStatus]| -> u64 { all.iter().map(|status| count(status, "tx_ack")).sum() };
-    acks(&after).saturating_sub(acks(&before))
 }
 
 /// Writes short and long values before, during and after `change`, and asserts that no write fails or is lost.
@@ -101,7 +92,7 @@ pub fn under_load<T>(mut client: Client, change: impl FnOnce() -> T) -> T {
         });
         let wait_for_writes = || {
             let before = written.load(Ordering::Relaxed);
-            wait_for("writes to go on", || {
+            wait_for("further writes", || {
                 assert!(!writer.is_finished(), "a write failed");
                 (written.load(Ordering::Relaxed) >= before + 100).then_some(())
             });
@@ -117,10 +108,4 @@ pub fn under_load<T>(mut client: Client, change: impl FnOnce() -> T) -> T {
         assert_eq!(client.get(&key.to_le_bytes()).unwrap(), Some(value(key)), "{key} of {written}");
     }
     result
-}
-
-/// Waits until a replica's log contains `text`.
-pub fn wait_for_log(cluster: &Cluster, id: usize, text: &str) {
-    let log = cluster.config_path().with_file_name(format!("replica-{id}.log"));
-    wait_for(text, || std::fs::read_to_string(&log).unwrap().contains(text).then_some(()));
 }

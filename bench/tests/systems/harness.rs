@@ -1,0 +1,56 @@
+//! Helpers for clusters of the benchmarks' own node binaries.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use bench::peers::{RunParams, System};
+use paxos_demo::bench::progress::Progress;
+use paxos_demo::bench::run;
+use paxos_demo::cli::BackendChoice;
+use paxos_demo::cluster::{Cluster, Spec};
+use paxos_demo::config::Durability;
+use paxos_demo::node::NodeStatus;
+use paxos_demo::status::RoleName;
+use paxos_demo::stop::Stop;
+
+pub const TIMEOUT: Duration = Duration::from_secs(90);
+
+pub fn start(node: &str, members: usize, backend: BackendChoice, durability: Durability) -> Cluster {
+    let spec = Spec { backend, durability, program: node.into(), ..Spec::new(members).unwrap() };
+    Cluster::start(spec, &Stop::default()).unwrap_or_else(|error| panic!("{error}"))
+}
+
+pub fn statuses(cluster: &Cluster) -> Vec<NodeStatus> {
+    cluster.statuses(Duration::from_millis(200)).unwrap().into_iter().flatten().collect()
+}
+
+#[track_caller]
+pub fn eventually<T>(cluster: &mut Cluster, mut attempt: impl FnMut(&Cluster) -> Option<T>) -> T {
+    let since = Instant::now();
+    loop {
+        cluster.check_alive().unwrap_or_else(|error| panic!("{error}"));
+        if let Some(result) = attempt(cluster) {
+            return result;
+        }
+        assert!(since.elapsed() < TIMEOUT, "{:?}", statuses(cluster));
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+pub fn leader(cluster: &mut Cluster) -> usize {
+    eventually(cluster, |cluster| {
+        let leaders = statuses(cluster).into_iter().filter(|status| status.replica.role == RoleName::Leader);
+        Some(leaders.max_by_key(|status| status.replica.view)?.replica.id.index())
+    })
+}
+
+/// Runs a short benchmark, which checks every response. Returns the backend that the nodes report.
+pub fn assert_correct_under_load(system: System, clients: usize) -> String {
+    let params = RunParams { replicas: 3, clients, seconds: 0.3, ..RunParams::default() };
+    let node = Path::new(env!("CARGO_BIN_EXE_raft_node")).with_file_name(system.program());
+    let spec = system.run_spec(&params, 0, node);
+    let measured = run::measure(&spec, &Stop::default(), &mut Progress::new(1)).unwrap();
+    assert_eq!((measured.problems, measured.run.errors), (Vec::new(), 0), "{system:?}");
+    assert!(measured.checked > 200, "{system:?}: {}", measured.checked);
+    measured.run.backend
+}
