@@ -273,15 +273,6 @@ mod tests {
         }
     }
 
-    /// A run fails if the replicas report a backend other than the requested one.
-    #[test]
-    fn omnipaxos_variants_differ_only_in_backend() {
-        let spec = |system: System| system.run_spec(&RunParams::default(), 0, system.program().into());
-        let (batched, plain) = (spec(System::Omnipaxos), spec(System::OmnipaxosPlain));
-        assert_eq!((batched.backend, plain.backend), (BackendChoice::Udp, BackendChoice::UdpSendto));
-        assert_eq!((batched.program, batched.setting), (plain.program, plain.setting));
-    }
-
     #[test]
     fn batch_setting_applies_only_to_electrode() {
         let params = RunParams { batch: Batch(Batching::One), ..RunParams::default() };

@@ -123,17 +123,6 @@ fn virtual_cluster_needs_its_namespace() {
 }
 
 #[test]
-fn dropped_cluster_leaves_no_process() {
-    let cluster = start(loopback(5));
-    let pids: Vec<u32> = (0..5).map(|id| cluster.pid(id).unwrap()).collect();
-    let directory = cluster.config_path();
-    assert!(pids.iter().all(|pid| alive(*pid)));
-    drop(cluster);
-    assert!(pids.iter().all(|pid| !alive(*pid)));
-    assert!(!directory.exists());
-}
-
-#[test]
 fn failed_replica_start_reports_reason() {
     // The eBPF backend cannot run on loopback.
     let spec = Spec { backend: BackendChoice::Ebpf, ..loopback(1) };

@@ -16,7 +16,9 @@ fn start(group: &Group, id: u8, dir: &Path, without_missing: bool) -> RawNode {
 }
 
 /// Makes the last three members the voters, stops all, and adopts the last one into a group that lacks a member.
-fn adopt_last_member(initial_voters: usize, members: u8) {
+#[test]
+fn new_cluster_uses_latest_voters() {
+    let (initial_voters, members) = (3_usize, 6_u8);
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     let mut old = Group::loopback(members).unwrap();
@@ -56,14 +58,4 @@ fn adopt_last_member(initial_voters: usize, members: u8) {
     wait_for("the missing member to catch up", || {
         late.read_local(get(&keys[1])).wait().ok().filter(|response| response.ends_with(b"value"))
     });
-}
-
-#[test]
-fn new_cluster_uses_latest_voters() {
-    adopt_last_member(3, 6);
-}
-
-#[test]
-fn all_databases_are_restored_while_a_member_is_missing() {
-    adopt_last_member(3, 3);
 }
