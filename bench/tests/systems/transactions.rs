@@ -24,7 +24,7 @@ fn transactions_are_serializable_and_aborts_are_counted() {
     require_root!();
     let has_read_cache = electrode::probe::kernel_version().is_some_and(|version| version >= (6, 6));
     for &workload in Workload::value_variants() {
-        for &system in System::value_variants() {
+        for &system in by_tier(&[System::Kernel][..], System::value_variants()) {
             let run = measure(&contended(system, workload), &Stop::default()).unwrap();
             assert_eq!((run.transactions, &run.problem), (by_tier(1200, 2400), &None), "{run:?}");
             assert!(run.aborts > 0, "{run:?}");

@@ -77,6 +77,7 @@ fn wipe(data: &Path, id: usize) {
 
 /// Two replicas lose their directories and start with `--bootstrap` while the third, which has the data, is down.
 #[test]
+#[ignore = "full tier"]
 fn wiped_majority_does_not_bootstrap() {
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path();
@@ -142,6 +143,7 @@ fn directory_of_previous_cluster_is_rejected() {
 
 /// A lost disk also loses the replica's promises, so its replacement must not vote until it has recovered.
 #[test]
+#[ignore = "full tier"]
 fn lost_directory_is_replaced() {
     for durability in [Durability::Memory, Durability::Disk] {
         let temp = tempfile::tempdir().unwrap();

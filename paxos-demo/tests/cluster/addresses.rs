@@ -145,6 +145,7 @@ fn whole_cluster_moves_under_load() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn returning_member_finds_unknown_leader() {
     require_root!();
     let mut site = Site::new("udp", Durability::Disk);
@@ -169,6 +170,7 @@ fn returning_member_finds_unknown_leader() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn stale_config_does_not_confuse_replicas() {
     require_root!();
     let mut site = Site::new("udp", Durability::Disk);

@@ -34,6 +34,7 @@ fn bench_writes_report_and_plots() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn bench_compares_authentication() {
     require_root!();
     let backends = if cfg!(feature = "ebpf") { "udp,ebpf" } else { "udp" };
@@ -50,6 +51,7 @@ fn bench_compares_authentication() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn bench_compares_durability_and_reports_leader_cpu() {
     require_root!();
     let line = "bench --replicas 3 --clients 4 --seconds 0.3 --repeat 1 --backends udp --log-slots 1024";

@@ -124,6 +124,7 @@ fn voter_with_frozen_disk_does_not_count() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn clients_find_the_leader_after_five_replacements() {
     let mut site = Site::new(Durability::Memory);
     (0..3).for_each(|id| site.start(id));

@@ -82,6 +82,7 @@ fn violated(equations: &[Equation]) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn uncounted_packet_loss_is_detected() {
     require_root!();
     for backend in [BackendChoice::Ebpf, BackendChoice::Udp] {
@@ -142,6 +143,7 @@ fn samples_are_kept_when_accounting_fails() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn samples_are_kept_when_replica_dies_under_load() {
     require_root!();
     // A busy machine can delay the first sample, so retry with later kills. Each kill falls between two
@@ -161,6 +163,7 @@ fn samples_are_kept_when_replica_dies_under_load() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn interrupted_soak_cleans_up() {
     require_root!();
     // Interrupt it during startup and under load.

@@ -60,6 +60,7 @@ fn with_fake_replica(
 
 /// `--wait safe` succeeds, whereas a plain `status` fails because of the unreachable replica.
 #[test]
+#[ignore = "full tier"]
 fn one_of_five_is_safe_to_stop_while_another_is_down() {
     let mut cluster = start(loopback(5));
     cluster.client().unwrap().put(b"k", b"v").unwrap();
@@ -139,6 +140,7 @@ fn delayed_shutdown_can_be_cancelled() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn only_one_of_two_concurrent_stops_succeeds() {
     let mut cluster = start(loopback(3));
     let config = cluster.config_path();

@@ -157,6 +157,7 @@ fn encryption_is_enabled_rotated_and_disabled(backend: BackendChoice) {
 
 /// Only the followers' pinned logs hold the write, and the key file no longer has its key.
 #[test]
+#[ignore = "full tier"]
 fn pinned_log_survives_crash_and_key_change() {
     require_root!();
     if !cfg!(feature = "ebpf") {

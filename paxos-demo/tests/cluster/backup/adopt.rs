@@ -17,6 +17,7 @@ fn start(group: &Group, id: u8, dir: &Path, without_missing: bool) -> RawNode {
 
 /// Makes the last three members the voters, stops all, and adopts the last one into a group that lacks a member.
 #[test]
+#[ignore = "full tier"]
 fn new_cluster_uses_latest_voters() {
     let (initial_voters, members) = (3_usize, 6_u8);
     let temp = tempfile::tempdir().unwrap();

@@ -109,6 +109,7 @@ fn pods_return_at_new_and_reused_addresses() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn pod_recovers_from_lost_disk() {
     require_root!();
     let site = Site::new();
@@ -169,6 +170,7 @@ fn empty_cluster_needs_auto_bootstrap() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn pod_is_added_with_same_command_line() {
     require_root!();
     let site = Site::without_capabilities();
@@ -196,6 +198,7 @@ fn pod_is_added_with_same_command_line() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn pod_reuses_address_of_unresolvable_member() {
     require_root!();
     let site = Site::without_capabilities();

@@ -42,6 +42,7 @@ fn assert_backup_has(site: &mut Site, id: usize, keys: u32) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn grown_cluster_recovers_without_initial_voter() {
     let Some(mut site) = grown(1, 2) else { return };
     site.kill(&[0]);
@@ -59,6 +60,7 @@ fn grown_cluster_recovers_without_initial_voter() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn empty_voters_wait_for_paused_survivor() {
     let Some(mut site) = grown(3, 5) else { return };
     let mut client = site.client(TIMEOUT);
@@ -113,11 +115,13 @@ fn roll_back_a_follower(prepare: impl Fn(&mut Site, usize), stops_for_copy: bool
 }
 
 #[test]
+#[ignore = "full tier"]
 fn rollback_of_replacement_is_detected() {
     roll_back_a_follower(|site, id| site.replace(&[id]), true);
 }
 
 #[test]
+#[ignore = "full tier"]
 fn rollback_is_detected_after_clock_wrap() {
     // Set the incarnation to just before the wrap, so that the clock is far behind it.
     let age = |site: &mut Site, id| {
@@ -139,6 +143,7 @@ fn rollback_is_detected_after_clock_wrap() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn rollback_to_live_copy_is_detected_after_step_down() {
     roll_back_a_follower(|_, _| (), false);
 }
@@ -200,6 +205,7 @@ fn late_newer_copy_stops_with_log_unchanged() {
 
 /// "Restore all hosts" in docs/durability.md.
 #[test]
+#[ignore = "full tier"]
 fn documented_restore_of_all_hosts_works() {
     for mut site in sites(&[Process, Disk]) {
         restore_staggered_copies(&mut site);
@@ -215,6 +221,7 @@ fn documented_restore_of_all_hosts_works() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn fence_survives_replacements() {
     for mut site in sites(&[Disk]) {
         site.replace(&[2]);
@@ -244,6 +251,7 @@ fn fence_survives_replacements() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn stale_config_bootstraps_no_second_cluster() {
     let Some(mut site) = grown(1, 3) else { return };
     let flags = ["--join", "--config", "first.toml"];
@@ -272,6 +280,7 @@ fn stale_config_bootstraps_no_second_cluster() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn late_volumes_are_accepted() {
     for mut site in sites(&[Disk]) {
         site.kill(&[2]);

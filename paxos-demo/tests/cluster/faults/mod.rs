@@ -226,10 +226,10 @@ fn kill_all(backend: BackendChoice, durability: Durability) {
     verify(site, recorder);
 }
 
-over_both_backends!(leader_kills);
+over_both_backends!(leader_kills, ignore = "full tier");
 over_both_backends!(mixed_faults);
 over_both_backends!(follower_reads);
 over_both_backends!(voters_change);
 over_both_backends!(full_logs);
-over_both_backends!(kill_all_in_disk_mode);
+over_both_backends!(kill_all_in_disk_mode, ignore = "full tier");
 over_both_backends!(kill_all_in_process_mode);

@@ -25,15 +25,16 @@ use serde::de::DeserializeOwned;
 pub use self::network::*;
 pub use crate::common::*;
 
-/// Defines the tests `SCENARIO::ebpf`, which gets the attributes, and `SCENARIO::udp` for the full tier.
+/// Defines the tests `SCENARIO::ebpf` and `SCENARIO::udp`. The second belongs to the full tier.
+/// With `ignore = "full tier"`, so does the first.
 macro_rules! over_both_backends {
-    ($(#[$attribute:meta])* $scenario:ident) => {
+    ($scenario:ident $(, $attribute:meta)?) => {
         mod $scenario {
             use $crate::harness::{BackendChoice, require_root};
 
             #[cfg(feature = "ebpf")]
             #[test]
-            $(#[$attribute])*
+            $(#[$attribute])?
             fn ebpf() {
                 require_root!();
                 super::$scenario(BackendChoice::Ebpf);

@@ -78,6 +78,7 @@ over_both_backends!(switch_without_jumbo_frames_is_detected);
 /// At XDP, a jumbo frame spans several pages.
 #[cfg(feature = "ebpf")]
 #[test]
+#[ignore = "full tier"]
 fn every_hook_acknowledges_jumbo_frames() {
     use paxos_demo::cli::HookChoice;
     require_root!();

@@ -67,7 +67,7 @@ fn blocked_port_is_reported(backend: BackendChoice) {
     assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
 }
 
-over_both_backends!(blocked_port_is_reported);
+over_both_backends!(blocked_port_is_reported, ignore = "full tier");
 
 #[cfg(feature = "ebpf")]
 #[test]
@@ -230,7 +230,7 @@ fn addresses_move_to_other_devices(backend: BackendChoice) {
     assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
 }
 
-over_both_backends!(addresses_move_to_other_devices);
+over_both_backends!(addresses_move_to_other_devices, ignore = "full tier");
 
 /// With policy routing, only packets with the host's own source address have a route.
 fn source_based_routes_are_followed(backend: BackendChoice) {
