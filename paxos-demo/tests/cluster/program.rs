@@ -324,6 +324,7 @@ fn check_validates_config_for_this_host() {
     let output = check();
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     for expected in [
+        "warning: no durability was chosen",
         "(MTU",
         "203.0.113.1:7100: not local",
         "backend of `auto`: ",

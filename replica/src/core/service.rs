@@ -361,6 +361,43 @@ mod tests {
     }
 
     #[test]
+    fn panics_in_cache_methods_only_bypass_the_cache() {
+        #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+        struct Faulty;
+
+        impl crate::App for Faulty {
+            type Command = u8;
+            type Query = u8;
+            type Answer = u8;
+
+            fn apply(&mut self, command: u8, _: At) -> u8 {
+                command
+            }
+
+            fn read(&self, query: u8) -> u8 {
+                query
+            }
+
+            fn cache_key(&self, query: &u8) -> Option<CacheKey> {
+                assert_eq!(*query, 0, "injected");
+                Some(CacheKey::new(&[*query]))
+            }
+
+            fn invalidations(_: &u8, _: &mut Invalidations) {
+                panic!("injected");
+            }
+        }
+
+        let mut service = super::Service::<crate::Typed<Faulty>>::new(8);
+        assert_eq!([0, 1].map(|query| service.try_cache_key(&[query]).is_some()), [true, false]);
+
+        service.track_invalidations(true);
+        let command = crate::Typed::<Faulty>::encode_command(&7).unwrap();
+        assert_eq!(service.apply(OpNumber(1), 0, BatchEntry::whole(1, 1, &command)), Some(&[7][..]));
+        assert!(service.invalidations.unwrap().all);
+    }
+
+    #[test]
     fn duplicate_request_executes_once() {
         let mut service = Service::new(8);
         let (mut set, mut del) = (Vec::new(), Vec::new());

@@ -9,7 +9,7 @@ use electrode_replica::{
     Node, OpenError, RawNode, RecoveryError, RestoreError, Role, StateMachine, StorageError, Typed,
 };
 
-pub(super) use super::eventually;
+use super::eventually;
 use super::{Site, Visits, WAIT_LIMIT, wait_until};
 
 /// A raw machine with a name. It appends every command, and accepts any image.

@@ -1,4 +1,4 @@
-//! A counter as an `App`, a raw machine and a `DiskApp`. Each of its calls can spring a trap.
+//! A counter as an `App`, a raw machine and a `DiskApp`. Each of its calls has a failpoint.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -22,50 +22,57 @@ pub enum Fault {
     Hang,
 }
 
-pub struct Trap {
+pub struct Failpoint {
     call: &'static str,
     fault: Fault,
     pub is_armed: AtomicBool,
-    pub has_sprung: AtomicBool,
-    /// The threads that it delays.
-    pub holds: AtomicUsize,
+    pub has_fired: AtomicBool,
+    /// The number of threads that are sleeping in it.
+    pub delayed_threads: AtomicUsize,
 }
 
-static TRAPS: Mutex<Vec<Arc<Trap>>> = Mutex::new(Vec::new());
+static FAILPOINTS: Mutex<Vec<Arc<Failpoint>>> = Mutex::new(Vec::new());
 
-/// Connects a machine or a request to a trap, because serde passes no context.
+/// Connects a machine or a request to a failpoint, because serde passes no context.
 #[derive(Copy, Clone, Default, Serialize, Deserialize)]
-pub struct Wire(Option<usize>);
+pub struct FailpointId(Option<usize>);
 
-impl Wire {
-    pub fn new(call: &'static str, fault: Fault) -> (Self, Arc<Trap>) {
-        let trap =
-            Arc::new(Trap { call, fault, is_armed: false.into(), has_sprung: false.into(), holds: 0.into() });
-        let mut traps = TRAPS.lock().unwrap();
-        traps.push(Arc::clone(&trap));
-        (Self(Some(traps.len() - 1)), trap)
+impl FailpointId {
+    pub fn new(call: &'static str, fault: Fault) -> (Self, Arc<Failpoint>) {
+        let failpoint = Arc::new(Failpoint {
+            call,
+            fault,
+            is_armed: false.into(),
+            has_fired: false.into(),
+            delayed_threads: 0.into(),
+        });
+        let mut failpoints = FAILPOINTS.lock().unwrap();
+        failpoints.push(Arc::clone(&failpoint));
+        (Self(Some(failpoints.len() - 1)), failpoint)
     }
 
     /// Panics and errors recur, but only one call is delayed.
     fn try_call(self, call: &str) -> io::Result<()> {
-        let trap = self.0.map(|index| Arc::clone(&TRAPS.lock().unwrap()[index]));
-        let Some(trap) = trap.filter(|trap| trap.call == call && trap.is_armed.load(SeqCst)) else {
+        let failpoint = self.0.map(|index| Arc::clone(&FAILPOINTS.lock().unwrap()[index]));
+        let Some(failpoint) =
+            failpoint.filter(|failpoint| failpoint.call == call && failpoint.is_armed.load(SeqCst))
+        else {
             return Ok(());
         };
-        let delays = usize::from(!matches!(trap.fault, Fault::Panic | Fault::Error));
-        trap.holds.fetch_add(delays, SeqCst);
-        match (trap.fault, trap.has_sprung.swap(true, SeqCst)) {
-            (Fault::Panic, _) if !std::thread::panicking() => std::panic::resume_unwind(Box::new("trapped")),
-            (Fault::Error, _) => return Err(io::Error::other("trapped")),
+        let delays = usize::from(!matches!(failpoint.fault, Fault::Panic | Fault::Error));
+        failpoint.delayed_threads.fetch_add(delays, SeqCst);
+        match (failpoint.fault, failpoint.has_fired.swap(true, SeqCst)) {
+            (Fault::Panic, _) if !std::thread::panicking() => std::panic::resume_unwind(Box::new("injected")),
+            (Fault::Error, _) => return Err(io::Error::other("injected")),
             (Fault::Slow(time), false) => std::thread::sleep(time),
             (Fault::Hang, false) => {
-                while trap.is_armed.load(SeqCst) {
+                while failpoint.is_armed.load(SeqCst) {
                     std::thread::sleep(Duration::from_millis(20));
                 }
             }
             _ => {}
         }
-        trap.holds.fetch_sub(delays, SeqCst);
+        failpoint.delayed_threads.fetch_sub(delays, SeqCst);
         Ok(())
     }
 
@@ -77,7 +84,7 @@ impl Wire {
 const MESSAGES: [&str; 2] = ["request", "response"];
 
 /// The flag marks a decoded request, so that its caller's own copy drops harmlessly.
-pub struct Message<const KIND: usize>(pub Wire, pub u64, pub bool);
+pub struct Message<const KIND: usize>(pub FailpointId, pub u64, pub bool);
 
 impl<const KIND: usize> Serialize for Message<KIND> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
@@ -88,9 +95,9 @@ impl<const KIND: usize> Serialize for Message<KIND> {
 
 impl<'de, const KIND: usize> Deserialize<'de> for Message<KIND> {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        let (wire, number): (Wire, u64) = Deserialize::deserialize(input)?;
-        wire.try_call(&format!("{} Deserialize", MESSAGES[KIND])).map_err(serde::de::Error::custom)?;
-        Ok(Self(wire, number, KIND == 0))
+        let (point, number): (FailpointId, u64) = Deserialize::deserialize(input)?;
+        point.try_call(&format!("{} Deserialize", MESSAGES[KIND])).map_err(serde::de::Error::custom)?;
+        Ok(Self(point, number, KIND == 0))
     }
 }
 
@@ -103,51 +110,51 @@ impl<const KIND: usize> Drop for Message<KIND> {
 }
 
 thread_local! {
-    /// The wire of the machine that this thread made last, and restores next.
-    static MADE: Cell<Wire> = Cell::default();
+    /// The failpoint of the machine that this thread made last, and restores next.
+    static LAST_CREATED: Cell<FailpointId> = Cell::default();
 }
 
 #[derive(Default)]
 pub struct Counter<const CHECKS: bool> {
-    wire: Wire,
+    point: FailpointId,
     count: u64,
     has_timer: bool,
     is_clone: bool,
 }
 
 impl<const CHECKS: bool> Counter<CHECKS> {
-    pub fn new(wire: Wire) -> Typed<Self> {
-        wire.call("Default");
-        MADE.set(wire);
-        Typed(Self { wire, count: 0, has_timer: false, is_clone: false })
+    pub fn new(point: FailpointId) -> Typed<Self> {
+        point.call("Default");
+        LAST_CREATED.set(point);
+        Typed(Self { point, count: 0, has_timer: false, is_clone: false })
     }
 }
 
 impl<const CHECKS: bool> Clone for Counter<CHECKS> {
     fn clone(&self) -> Self {
-        self.wire.call("Clone");
+        self.point.call("Clone");
         Self { is_clone: true, ..*self }
     }
 }
 
 impl<const CHECKS: bool> Drop for Counter<CHECKS> {
     fn drop(&mut self) {
-        self.wire.call(if self.is_clone { "clone Drop" } else { "Drop" });
+        self.point.call(if self.is_clone { "clone Drop" } else { "Drop" });
     }
 }
 
 impl<const CHECKS: bool> Serialize for Counter<CHECKS> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        self.wire.try_call("Serialize").map_err(serde::ser::Error::custom)?;
+        self.point.try_call("Serialize").map_err(serde::ser::Error::custom)?;
         (self.count, self.has_timer).serialize(out)
     }
 }
 
 impl<'de, const CHECKS: bool> Deserialize<'de> for Counter<CHECKS> {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        MADE.get().try_call("Deserialize").map_err(serde::de::Error::custom)?;
+        LAST_CREATED.get().try_call("Deserialize").map_err(serde::de::Error::custom)?;
         Deserialize::deserialize(input).map(|(count, has_timer)| Self {
-            wire: MADE.get(),
+            point: LAST_CREATED.get(),
             count,
             has_timer,
             is_clone: false,
@@ -160,31 +167,44 @@ impl<const CHECKS: bool> App for Counter<CHECKS> {
     type Query = Message<0>;
     type Answer = Message<1>;
     const CHECKS_STATE: bool = CHECKS;
+    /// Clients send version 0.
+    const VERSION: u32 = CHECKS as u32;
+
+    fn upgrade(_: u32, old: &mut dyn Read) -> Result<Self, RestoreError> {
+        LAST_CREATED.get().try_call("raw upgrade")?;
+        unpack(old)
+    }
+
+    fn upgrade_command(_: u32, mut old: &[u8]) -> Result<Message<0>, RestoreError> {
+        let command: Message<0> = unpack(&mut old)?;
+        command.0.try_call("upgrade_command")?;
+        Ok(command)
+    }
 
     fn apply(&mut self, command: Message<0>, _: At) -> Message<1> {
-        self.wire.call("apply");
+        self.point.call("apply");
         (self.count, self.has_timer) = (self.count + command.1, true);
-        Message(self.wire, self.count, true)
+        Message(self.point, self.count, true)
     }
 
     fn read(&self, _: Message<0>) -> Message<1> {
-        self.wire.call("read");
-        Message(self.wire, self.count, true)
+        self.point.call("read");
+        Message(self.point, self.count, true)
     }
 
     fn next_timer_ms(&self) -> Option<u64> {
-        self.wire.call("next_timer_ms");
+        self.point.call("next_timer_ms");
         self.has_timer.then_some(0)
     }
 
     fn on_timer(&mut self, _: At) {
-        self.wire.call("on_timer");
+        self.point.call("on_timer");
         self.has_timer = false;
     }
 
     /// The state is always full, so that the leader calls `grows`.
     fn state_bytes(&self) -> Option<u64> {
-        self.wire.call("state_bytes");
+        self.point.call("state_bytes");
         Some(1 << 60)
     }
 
@@ -195,7 +215,7 @@ impl<const CHECKS: bool> App for Counter<CHECKS> {
 }
 
 /// Has the methods that an `App` lacks, and restores within the protocol.
-pub struct Raw(pub Wire, pub Typed<Counter<false>>);
+pub struct Raw(pub FailpointId, pub Typed<Counter<false>>);
 
 impl StateMachine for Raw {
     fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt> {
@@ -214,11 +234,13 @@ impl StateMachine for Raw {
 
     fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
         self.0.try_call("raw restore")?;
-        self.1.restore(version, image)
+        // Another version makes the counter upgrade the image.
+        LAST_CREATED.set(self.0);
+        self.1.restore(version + 1, image)
     }
 
-    fn check(&self, _: &[u8], asked: RequestKind) -> Option<RequestKind> {
-        self.0.try_call("raw check").ok().map(|()| asked)
+    fn check(&self, _: &[u8], kind: RequestKind) -> Option<RequestKind> {
+        self.0.try_call("raw check").ok().map(|()| kind)
     }
 
     fn has_room_for(&self, _: &[u8], _: usize) -> bool {
@@ -226,7 +248,7 @@ impl StateMachine for Raw {
     }
 
     fn expires_at_ms(&self, _: &[u8]) -> Option<u64> {
-        self.0.call("raw ends_ms");
+        self.0.call("raw expires_at_ms");
         None
     }
 
@@ -241,26 +263,26 @@ impl StateMachine for Raw {
 }
 
 pub struct Disk {
-    wire: Wire,
+    point: FailpointId,
     path: PathBuf,
     contents: (u64, BTreeMap<u64, Vec<u8>>),
     padding: u64,
 }
 
 impl Disk {
-    pub fn open(dir: &Path, wire: Wire, padding: u64) -> Result<Self, MachineError> {
-        wire.try_call("disk open")?;
-        std::fs::write(dir.with_file_name("wire"), serde_json::to_vec(&wire)?)?;
+    pub fn open(dir: &Path, point: FailpointId, padding: u64) -> Result<Self, MachineError> {
+        point.try_call("disk open")?;
+        std::fs::write(dir.with_file_name("point"), serde_json::to_vec(&point)?)?;
         let path = dir.join("contents");
         let contents =
             std::fs::read(&path).map_or(Ok(Default::default()), |bytes| serde_json::from_slice(&bytes))?;
-        Ok(Self { wire, path, contents, padding })
+        Ok(Self { point, path, contents, padding })
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        self.wire.call("disk Drop");
+        self.point.call("disk Drop");
     }
 }
 
@@ -271,57 +293,57 @@ impl Api for Disk {
 }
 
 impl DiskApp for Disk {
-    const NAME: &str = "trapped";
+    const NAME: &str = "injected";
 
     fn apply(&mut self, command: Message<0>, _: At) -> Result<Message<1>, MachineError> {
-        self.wire.try_call("disk apply")?;
+        self.point.try_call("disk apply")?;
         self.contents.0 += command.1;
-        Ok(Message(Wire(None), self.contents.0, false))
+        Ok(Message(FailpointId(None), self.contents.0, false))
     }
 
     fn read(&self, query: Message<0>) -> Result<Message<1>, MachineError> {
-        self.wire.try_call("disk read").and(query.0.try_call("disk read everywhere"))?;
-        Ok(Message(Wire(None), self.contents.0, false))
+        self.point.try_call("disk read").and(query.0.try_call("disk read everywhere"))?;
+        Ok(Message(FailpointId(None), self.contents.0, false))
     }
 
     fn commit(&mut self, batch: Batch<'_>) -> Result<(), MachineError> {
-        self.wire.try_call("disk commit")?;
+        self.point.try_call("disk commit")?;
         self.contents.1.insert(batch.op, batch.record.into());
         Ok(std::fs::write(&self.path, serde_json::to_vec(&self.contents)?)?)
     }
 
     fn records(&mut self) -> Result<Vec<(u64, Vec<u8>)>, MachineError> {
-        self.wire.try_call("disk records")?;
+        self.point.try_call("disk records")?;
         Ok(Vec::from_iter(self.contents.1.clone()))
     }
 
     fn sync(&mut self) -> Result<(), MachineError> {
-        Ok(self.wire.try_call("disk sync")?)
+        Ok(self.point.try_call("disk sync")?)
     }
 
     fn snapshot(&self) -> Result<Image, MachineError> {
-        let Self { wire, contents: (count, _), padding, .. } = *self;
-        wire.try_call("disk snapshot")?;
+        let Self { point, contents: (count, _), padding, .. } = *self;
+        point.try_call("disk snapshot")?;
         Ok(Image::new(0, move |out| {
-            wire.try_call("disk image")?;
+            point.try_call("disk image")?;
             pack(&count, out)?;
             io::copy(&mut io::repeat(0).take(padding), out).map(drop)
         }))
     }
 
     fn restore(dir: &Path, _: u32, snapshot: &mut dyn Read) -> Result<(), MachineError> {
-        serde_json::from_slice::<Wire>(&std::fs::read(dir.with_file_name("wire"))?)?
+        serde_json::from_slice::<FailpointId>(&std::fs::read(dir.with_file_name("point"))?)?
             .try_call("disk restore")?;
         std::fs::write(dir.join("contents"), format!("[{}, {{}}]", unpack::<u64>(snapshot)?))?;
         Ok(io::copy(snapshot, &mut io::sink()).map(drop)?)
     }
 
     fn state_digest(&self) -> Result<Option<StateDigest>, MachineError> {
-        let Self { wire, contents: (count, _), .. } = *self;
-        wire.try_call("disk state_digest")?;
-        let is_wrong = wire.try_call("disk contents").is_err();
+        let Self { point, contents: (count, _), .. } = *self;
+        point.try_call("disk state_digest")?;
+        let is_wrong = point.try_call("disk contents").is_err();
         Ok(Some(StateDigest::new(0, move |hasher| {
-            wire.try_call("disk scan")?;
+            point.try_call("disk scan")?;
             hasher.add(&(count, is_wrong))
         })))
     }

@@ -12,9 +12,8 @@ use electrode_replica::{
 };
 use electrode_testkit::by_tier;
 
-use self::machines::{Counter, Disk, Fault, Message, Raw, Trap, Wire};
-use super::backup::eventually;
-use super::{Notices, boxed, elect};
+use self::machines::{Counter, Disk, Failpoint, FailpointId, Fault, Message, Raw};
+use super::{Notices, boxed, elect, eventually};
 
 const LEADER_TIMEOUT: Duration = Duration::from_millis(150);
 
@@ -26,6 +25,8 @@ enum Phase {
     Donate,
     Restore,
     BackUp,
+    /// Replaces its stored log with a snapshot.
+    Compact,
     Compare,
     Start,
     Stop,
@@ -40,7 +41,7 @@ enum Outcome {
     Fails,
     Warns,
     /// The member warns and is not ready, and the others do its work.
-    Yields,
+    FailsOver,
     /// The member stops and reports the cause, and the others go on.
     Stops,
 }
@@ -49,49 +50,54 @@ use Outcome::*;
 use Phase::*;
 
 /// The outcomes of a panic, an error and a hang. A slow call always succeeds.
+///
+/// Only the kernel read cache calls `cache_key` and `invalidations`, so the unit tests of `Service` cover those.
 #[rustfmt::skip]
 const CALLS: &[(&str, &[Phase], [Outcome; 3])] = &[
-    ("disk image",           &[Donate, BackUp], [Yields,   Yields, Yields]),
-    ("Drop",                 &[Stop],           [Warns,    Skip,   Warns]),
-    ("disk Drop",            &[Stop],           [Warns,    Skip,   Warns]),
-    ("request Serialize",    &[Write, Read],    [Fails,    Fails,  Skip]),
-    ("request Deserialize",  &[Write, Read],    [Fails,    Fails,  Yields]),
-    ("request Drop",         &[Write, Read],    [Fails,    Skip,   Yields]),
-    ("response Serialize",   &[Write, Read],    [Fails,    Fails,  Yields]),
-    ("response Deserialize", &[Write, Read],    [Fails,    Fails,  Skip]),
-    ("response Drop",        &[Write, Read],    [Fails,    Skip,   Yields]),
-    ("grows",                &[Write],          [Fails,    Skip,   Yields]),
-    ("read",                 &[Read],           [Fails,    Skip,   Yields]),
-    ("apply",                &[Write],          [Stops,    Skip,   Yields]),
-    ("on_timer",             &[Write],          [Stops,    Skip,   Yields]),
-    ("next_timer_ms",        &[Write],          [Stops,    Skip,   Yields]),
-    ("state_bytes",          &[Write],          [Stops,    Skip,   Yields]),
-    ("Clone",                &[Donate, BackUp], [Yields,   Skip,   Yields]),
-    ("Clone",                &[Compare],        [Warns,    Skip,   Yields]),
-    ("Serialize",            &[Donate, BackUp], [Yields,   Yields, Yields]),
-    ("Serialize",            &[Compare],        [Warns,    Warns,  Warns]),
-    ("clone Drop",           &[Donate, BackUp], [Succeeds, Skip,   Warns]),
-    ("Deserialize",          &[Restore],        [Stops,    Stops,  Yields]),
-    ("Drop",                 &[Restore],        [Stops,    Skip,   Yields]),
-    ("Default",              &[Start],          [Fails,    Skip,   Skip]),
-    ("raw check",            &[Write, Read],    [Fails,    Fails,  Yields]),
-    ("raw has_room_for",     &[Write],          [Fails,    Fails,  Yields]),
-    ("raw ends_ms",          &[Read],           [Succeeds, Skip,   Yields]),
-    ("raw apply",            &[Write],          [Stops,    Stops,  Yields]),
-    ("raw advance",          &[Write],          [Stops,    Skip,   Yields]),
-    ("raw reclaim_ops",      &[Write],          [Stops,    Skip,   Yields]),
-    ("raw image",            &[Donate, BackUp], [Yields,   Skip,   Yields]),
-    ("raw restore",          &[Restore],        [Stops,    Stops,  Yields]),
-    ("disk open",            &[Start],          [Fails,    Fails,  Skip]),
-    ("disk records",         &[Start],          [Fails,    Fails,  Skip]),
-    ("disk read",            &[Read],           [Fails,    Yields, Yields]),
-    ("disk apply",           &[Write],          [Stops,    Stops,  Yields]),
-    ("disk commit",          &[Write, Restore], [Stops,    Stops,  Yields]),
-    ("disk sync",            &[Restore],        [Stops,    Stops,  Yields]),
-    ("disk restore",         &[Restore],        [Stops,    Stops,  Yields]),
-    ("disk snapshot",        &[Donate, BackUp], [Yields,   Yields, Yields]),
-    ("disk state_digest",    &[Compare],        [Warns,    Warns,  Yields]),
-    ("disk scan",            &[Compare],        [Warns,    Warns,  Warns]),
+    ("disk image",           &[Donate, BackUp], [FailsOver, FailsOver, FailsOver]),
+    ("Drop",                 &[Stop],           [Warns,     Skip,      Warns]),
+    ("disk Drop",            &[Stop],           [Warns,     Skip,      Warns]),
+    ("request Serialize",    &[Write, Read],    [Fails,     Fails,     Skip]),
+    ("request Deserialize",  &[Write, Read],    [Fails,     Fails,     FailsOver]),
+    ("request Drop",         &[Write, Read],    [Fails,     Skip,      FailsOver]),
+    ("response Serialize",   &[Write, Read],    [Fails,     Fails,     FailsOver]),
+    ("response Deserialize", &[Write, Read],    [Fails,     Fails,     Skip]),
+    ("response Drop",        &[Write, Read],    [Fails,     Skip,      FailsOver]),
+    ("grows",                &[Write],          [Fails,     Skip,      FailsOver]),
+    ("upgrade_command",      &[Write],          [Fails,     Fails,     FailsOver]),
+    ("read",                 &[Read],           [Fails,     Skip,      FailsOver]),
+    ("apply",                &[Write],          [Stops,     Skip,      FailsOver]),
+    ("on_timer",             &[Write],          [Stops,     Skip,      FailsOver]),
+    ("next_timer_ms",        &[Write],          [Stops,     Skip,      FailsOver]),
+    ("state_bytes",          &[Write],          [Stops,     Skip,      FailsOver]),
+    ("Clone",                &[Donate, BackUp], [FailsOver, Skip,      FailsOver]),
+    ("Clone",                &[Compare],        [Warns,     Skip,      FailsOver]),
+    ("Serialize",            &[Donate, BackUp], [FailsOver, FailsOver, FailsOver]),
+    ("Serialize",            &[Compare],        [Warns,     Warns,     Warns]),
+    ("Serialize",            &[Compact],        [FailsOver, FailsOver, Warns]),
+    ("clone Drop",           &[Donate, BackUp], [Succeeds,  Skip,      Warns]),
+    ("Deserialize",          &[Restore],        [Stops,     Stops,     FailsOver]),
+    ("Drop",                 &[Restore],        [Stops,     Skip,      FailsOver]),
+    ("Default",              &[Start],          [Fails,     Skip,      Skip]),
+    ("raw check",            &[Write, Read],    [Fails,     Fails,     FailsOver]),
+    ("raw has_room_for",     &[Write],          [Fails,     Fails,     FailsOver]),
+    ("raw expires_at_ms",    &[Read],           [Succeeds,  Skip,      FailsOver]),
+    ("raw apply",            &[Write],          [Stops,     Stops,     FailsOver]),
+    ("raw advance",          &[Write],          [Stops,     Skip,      FailsOver]),
+    ("raw reclaim_ops",      &[Write],          [Stops,     Skip,      FailsOver]),
+    ("raw image",            &[Donate, BackUp], [FailsOver, Skip,      FailsOver]),
+    ("raw restore",          &[Restore],        [Stops,     Stops,     FailsOver]),
+    ("raw upgrade",          &[Restore],        [Stops,     Stops,     FailsOver]),
+    ("disk open",            &[Start],          [Fails,     Fails,     Skip]),
+    ("disk records",         &[Start],          [Fails,     Fails,     Skip]),
+    ("disk read",            &[Read],           [Fails,     FailsOver, FailsOver]),
+    ("disk apply",           &[Write],          [Stops,     Stops,     FailsOver]),
+    ("disk commit",          &[Write, Restore], [Stops,     Stops,     FailsOver]),
+    ("disk sync",            &[Restore],        [Stops,     Stops,     FailsOver]),
+    ("disk restore",         &[Restore],        [Stops,     Stops,     FailsOver]),
+    ("disk snapshot",        &[Donate, BackUp], [FailsOver, FailsOver, FailsOver]),
+    ("disk state_digest",    &[Compare],        [Warns,     Warns,     FailsOver]),
+    ("disk scan",            &[Compare],        [Warns,     Warns,     Warns]),
 ];
 
 struct Cluster {
@@ -103,21 +109,21 @@ struct Cluster {
     /// The faulty member and its notices.
     victim: u8,
     notices: Notices,
-    wire: Wire,
-    trap: Arc<Trap>,
+    point: FailpointId,
+    failpoint: Arc<Failpoint>,
     padding: u64,
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        self.trap.is_armed.store(false, SeqCst);
+        self.failpoint.is_armed.store(false, SeqCst);
     }
 }
 
 impl Cluster {
     fn new(call: &'static str, phase: Phase, fault: Fault, padding: u64) -> Self {
-        let (mut group, (wire, trap)) = (Group::loopback(3).unwrap(), Wire::new(call, fault));
-        group.set_durability(if call.starts_with("disk") && phase != Donate {
+        let (mut group, (point, failpoint)) = (Group::loopback(3).unwrap(), FailpointId::new(call, fault));
+        group.set_durability(if call.starts_with("disk") && phase != Donate || phase == Compact {
             Durability::Disk
         } else {
             Durability::Memory
@@ -135,8 +141,8 @@ impl Cluster {
             root,
             victim,
             notices: Notices::default(),
-            wire,
-            trap,
+            point,
+            failpoint,
             padding,
         };
         (0..3).for_each(|id| cluster.start(id, true).unwrap());
@@ -145,16 +151,18 @@ impl Cluster {
     }
 
     fn start(&mut self, id: u8, is_first: bool) -> Result<(), String> {
-        let (wire, notices) =
-            if id == self.victim { (self.wire, self.notices.clone()) } else { Default::default() };
+        let (point, notices) =
+            if id == self.victim { (self.point, self.notices.clone()) } else { Default::default() };
         let padding = self.padding;
         let builder = match self.call.split(' ').next() {
             Some("disk") => RawNode::on_disk(self.group.clone(), id, move |dir| {
-                Disk::open(dir, wire, padding).map(TypedDisk::new)
+                Disk::open(dir, point, padding).map(TypedDisk::new)
             }),
-            Some("raw") => boxed(&self.group, id, move || Raw(wire, Counter::new(Wire::default()))),
-            _ if self.phase == Compare => boxed(&self.group, id, move || Counter::<true>::new(wire)),
-            _ => boxed(&self.group, id, move || Counter::<false>::new(wire)),
+            Some("raw") => boxed(&self.group, id, move || Raw(point, Counter::new(FailpointId::default()))),
+            _ if self.phase == Compare || self.call == "upgrade_command" => {
+                boxed(&self.group, id, move || Counter::<true>::new(point))
+            }
+            _ => boxed(&self.group, id, move || Counter::<false>::new(point)),
         };
         let builder = builder.data_dir(self.root.path().join(id.to_string())).notices(notices.callback());
         self.nodes.push(
@@ -174,24 +182,24 @@ impl Cluster {
 
     fn add(&self, id: u8) -> Result<u64, String> {
         self.node(id)
-            .write(Message(Wire::default(), 1, false))
+            .write(Message(FailpointId::default(), 1, false))
             .wait()
             .map(|response| response.1)
             .map_err(text)
     }
 
     /// Repeats the phase's action until it has met the fault, because elections and compaction have no fixed timing.
-    fn provoke(&mut self) -> Result<(), String> {
+    fn trigger_fault(&mut self) -> Result<(), String> {
         eventually(|| {
             elect(&self.nodes, 0);
             let result = self.act();
-            if self.trap.has_sprung.load(SeqCst) { Ok(result) } else { Err(result) }
+            if self.failpoint.has_fired.load(SeqCst) { Ok(result) } else { Err(result) }
         })
     }
 
     fn act(&mut self) -> Result<(), String> {
         if matches!(self.phase, Donate | Restore | Start) {
-            self.trap.is_armed.store(false, SeqCst);
+            self.failpoint.is_armed.store(false, SeqCst);
             // The leader compacts its log meanwhile.
             thread::sleep(LEADER_TIMEOUT);
             self.nodes.pop();
@@ -200,15 +208,16 @@ impl Cluster {
                 std::fs::remove_dir_all(self.root.path().join("2")).unwrap();
             }
         }
-        self.trap.is_armed.store(true, SeqCst);
-        let (client, request) = (Client::<Disk>::connect(&self.group).unwrap(), Message(self.wire, 1, false));
+        self.failpoint.is_armed.store(true, SeqCst);
+        let (client, request) =
+            (Client::<Disk>::connect(&self.group).unwrap(), Message(self.point, 1, false));
         match self.phase {
             Write => client.write(request).wait().map(drop).map_err(text),
             Read => client.read(request).wait().map(drop).map_err(text),
             Donate | Restore | Start => {
                 self.start(2, false)?;
                 eventually(|| {
-                    (self.trap.has_sprung.load(SeqCst) || self.nodes[2].status().applied > 0)
+                    (self.failpoint.has_fired.load(SeqCst) || self.nodes[2].status().applied > 0)
                         .then_some(())
                         .ok_or("no transfer")
                 });
@@ -220,6 +229,13 @@ impl Cluster {
                 .save(self.root.path().join("backup"))
                 .map(drop)
                 .map_err(text),
+            Compact => {
+                // Version 0, the command, and padding that fills the log.
+                let mut command = vec![0];
+                electrode_replica::pack(&request, &mut command).unwrap();
+                electrode_replica::pack(&" ".repeat(1 << 19), &mut command).unwrap();
+                (0..16).try_for_each(|_| self.nodes[1].write(command.clone()).wait().map(drop).map_err(text))
+            }
             Compare => Ok(()),
             Stop => self.node(0).stop().wait().map_err(text),
         }
@@ -236,7 +252,7 @@ fn text(error: impl ToString) -> String {
 
 fn check(call: &'static str, phase: Phase, fault: Fault, outcome: Outcome) {
     let mut cluster = Cluster::new(call, phase, fault, 0);
-    let result = cluster.provoke();
+    let result = cluster.trigger_fault();
     // The request may wait for an election, but only its own fault rejects it.
     let is_late =
         result.as_ref().is_err_and(|error| error.starts_with("outcome unknown") || error.contains("in time"));
@@ -244,22 +260,22 @@ fn check(call: &'static str, phase: Phase, fault: Fault, outcome: Outcome) {
         is_late || result.is_err() == (outcome == Fails || (phase, fault) == (Stop, Fault::Hang)),
         "{result:?}"
     );
-    if outcome == Yields {
+    if outcome == FailsOver {
         eventually(|| {
             Some(cluster.health())
                 .filter(|health| matches!(health, Health::Hung | Health::Failing | Health::Unresponsive))
                 .ok_or("it is ready")
         });
     }
-    if matches!(outcome, Warns | Yields | Stops) && fault == Fault::Hang {
-        let signs = ["hangs", "has been blocked", "no progress", "held up"];
-        eventually(|| signs.iter().find(|sign| cluster.notices.contain(sign)).ok_or("no notice"));
-    } else if matches!(outcome, Warns | Yields | Stops) {
-        cluster.notices.expect("trapped");
+    if matches!(outcome, Warns | FailsOver | Stops) && fault == Fault::Hang {
+        let phrases = ["hangs", "has been blocked", "no progress", "held up"];
+        eventually(|| phrases.iter().find(|phrase| cluster.notices.contain(phrase)).ok_or("no notice"));
+    } else if matches!(outcome, Warns | FailsOver | Stops) {
+        cluster.notices.expect("injected");
     }
     match outcome {
         Stops => cluster.notices.expect("this node has stopped"),
-        Fails => cluster.trap.is_armed.store(false, SeqCst),
+        Fails => cluster.failpoint.is_armed.store(false, SeqCst),
         _ => {}
     }
     let count = eventually(|| cluster.add(1));
@@ -268,9 +284,13 @@ fn check(call: &'static str, phase: Phase, fault: Fault, outcome: Outcome) {
         if id == cluster.victim && (outcome == Stops || phase == Stop || (phase, outcome) == (Start, Fails)) {
             break;
         }
-        cluster.trap.is_armed.fetch_and(id != cluster.victim, SeqCst);
+        cluster.failpoint.is_armed.fetch_and(id != cluster.victim, SeqCst);
         let read = || {
-            cluster.node(id).read_local(Message(Wire::default(), 0, false)).wait().map(|response| response.1)
+            cluster
+                .node(id)
+                .read_local(Message(FailpointId::default(), 0, false))
+                .wait()
+                .map(|response| response.1)
         };
         eventually(|| match read() {
             Ok(found) if found >= count => Ok(()),
@@ -290,6 +310,9 @@ fn every_call_has_its_outcome() {
         cases
             .flat_map(move |(fault, outcome)| phases.iter().map(move |phase| (*call, *phase, fault, outcome)))
     });
+    // Each compaction takes 64 MiB of writes.
+    let cases =
+        cases.filter(|(_, phase, fault, _)| *phase != Compact || by_tier(*fault == Fault::Error, true));
     let (cases, failed) = (Mutex::new(cases), Mutex::new(Vec::new()));
     let next = || cases.lock().unwrap().next();
     // The cases mostly sleep, so many run at a time.
@@ -313,30 +336,30 @@ fn every_call_has_its_outcome() {
 #[test]
 fn a_query_that_fails_everywhere_returns_its_error_and_stops_nobody() {
     let mut cluster = Cluster::new("disk read everywhere", Read, Fault::Error, 0);
-    assert_eq!(cluster.provoke(), Err(text(Reason::ReadFailed("trapped".into()))));
-    let local = cluster.node(1).read_local(Message(cluster.wire, 0, false)).wait();
-    assert_eq!(local.err(), Some(Reason::ReadFailed("trapped".into())));
+    assert_eq!(cluster.trigger_fault(), Err(text(Reason::ReadFailed("injected".into()))));
+    let local = cluster.node(1).read_local(Message(cluster.point, 0, false)).wait();
+    assert_eq!(local.err(), Some(Reason::ReadFailed("injected".into())));
     (0..3).for_each(|id| _ = eventually(|| cluster.add(id)));
 }
 
 #[test]
 fn a_blocked_event_loop_still_times_out_calls_and_stops() {
     let mut cluster = Cluster::new("request Deserialize", Read, Fault::Hang, 0);
-    let _ = cluster.provoke();
-    let (node, request) = (cluster.node(0), || Message(Wire::default(), 1, false));
+    let _ = cluster.trigger_fault();
+    let (node, request) = (cluster.node(0), || Message(FailpointId::default(), 1, false));
     let (write, read) =
         pollster::block_on(futures_util::future::join(node.write(request()), node.read_local(request())));
     assert!(write.is_err_and(|error| text(error).starts_with("not applied")));
     assert!(matches!(read, Err(Reason::TimedOut { .. })));
     assert!(text(node.stop().wait().unwrap_err()).contains("hangs"));
-    cluster.trap.is_armed.store(false, SeqCst);
+    cluster.failpoint.is_armed.store(false, SeqCst);
     eventually(|| std::net::UdpSocket::bind(cluster.group.replicas[0]));
 }
 
 #[test]
 fn a_restore_may_pause_for_longer_than_a_donor_keeps_an_idle_snapshot() {
     let mut cluster = Cluster::new("disk restore", Restore, Fault::Slow(Duration::from_secs(13)), 30 << 20);
-    cluster.provoke().unwrap();
+    cluster.trigger_fault().unwrap();
     cluster.add(0).unwrap();
     cluster.notices.expect("has caught up");
     assert!(cluster.notices.contain("held up") && !cluster.notices.contain("starts again"));
@@ -345,18 +368,18 @@ fn a_restore_may_pause_for_longer_than_a_donor_keeps_an_idle_snapshot() {
 #[test]
 fn a_stop_waits_for_the_encoder_of_a_backup() {
     let cluster = Cluster::new("disk image", BackUp, Fault::Slow(Duration::from_secs(1)), 30 << 20);
-    cluster.trap.is_armed.store(true, SeqCst);
+    cluster.failpoint.is_armed.store(true, SeqCst);
     let source = eventually(|| BackupSource::member(&cluster.group, 2));
     thread::spawn(|| source.write_to(std::io::sink()));
-    eventually(|| cluster.trap.has_sprung.load(SeqCst).then_some(()).ok_or("no backup"));
+    eventually(|| cluster.failpoint.has_fired.load(SeqCst).then_some(()).ok_or("no backup"));
     cluster.node(2).stop().wait().unwrap();
-    assert_eq!(cluster.trap.holds.load(SeqCst), 0);
+    assert_eq!(cluster.failpoint.delayed_threads.load(SeqCst), 0);
 }
 
 #[test]
 fn a_backup_warns_while_a_machine_on_disk_has_diverged() {
     let cluster = Cluster::new("disk contents", BackUp, Fault::Error, 0);
-    cluster.trap.is_armed.store(true, SeqCst);
+    cluster.failpoint.is_armed.store(true, SeqCst);
     eventually(|| {
         elect(&cluster.nodes, 0);
         let source = cluster.nodes[2].admin().backup().map_err(text)?;
@@ -366,7 +389,7 @@ fn a_backup_warns_while_a_machine_on_disk_has_diverged() {
     });
     cluster.notices.expect("their states differ");
     cluster.notices.expect("may hold the wrong state");
-    cluster.trap.is_armed.store(false, SeqCst);
+    cluster.failpoint.is_armed.store(false, SeqCst);
     eventually(|| cluster.add(0));
     cluster.notices.expect("agrees with its group again");
 }
@@ -378,15 +401,15 @@ fn offline_backups_return_panics_as_errors() {
     let (dir, file) = (root.path().join("0"), root.path().join("backup"));
     let node =
         Node::<Counter<false>>::builder(group.clone(), 0).data_dir(&dir).bootstrap(true).start().unwrap();
-    node.write(Message(Wire::default(), 1, false)).wait().unwrap();
+    node.write(Message(FailpointId::default(), 1, false)).wait().unwrap();
     node.stop().wait().unwrap();
     for call in ["apply", "Clone", "Serialize", "Deserialize"] {
-        let (wire, trap) = Wire::new(call, Fault::Panic);
-        trap.is_armed.store(true, SeqCst);
-        let machine = || Counter::<false>::new(wire);
+        let (point, failpoint) = FailpointId::new(call, Fault::Panic);
+        failpoint.is_armed.store(true, SeqCst);
+        let machine = || Counter::<false>::new(point);
         let saved =
             BackupSource::data_dir(&group, 0, &dir, None, machine()).and_then(|source| source.save(&file));
         let error = text(saved.and_then(|_| Backup::open(&file)?.load(machine())).err().unwrap());
-        assert!(error.contains("panicked: trapped"), "{call}: {error}");
+        assert!(error.contains("panicked: injected"), "{call}: {error}");
     }
 }
