@@ -5,11 +5,11 @@ use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::config::Offloads;
 
 fn ack_round_trip(criterion: &mut Criterion) {
-    let site = Testbed::new(2);
+    let testbed = Testbed::new(2);
     for payload_bytes in [64, 512, 1350] {
         let name = format!("ack_round_trip/{payload_bytes}_bytes");
         let comparison = Comparison::new(criterion, name, Effort::Normal);
-        comparison.backends(&site, Offloads::ALL, payload_bytes, Group::rounds);
+        comparison.backends(&testbed, Offloads::ALL, payload_bytes, Group::rounds);
     }
 }
 

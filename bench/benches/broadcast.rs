@@ -13,12 +13,12 @@ const CHUNK: u64 = 32;
 
 fn broadcast(criterion: &mut Criterion) {
     for peers in [2, 4, 6] {
-        let site = Testbed::new(peers + 1);
+        let testbed = Testbed::new(peers + 1);
         for payload_bytes in [64, 512, 1350] {
             let name = format!("broadcast/{peers}_peers_{payload_bytes}_bytes");
             let comparison = Comparison::new(criterion, name, Effort::Normal);
             let offloads = Offloads { broadcast: true, ..Offloads::NONE };
-            comparison.backends(&site, offloads, payload_bytes, send);
+            comparison.backends(&testbed, offloads, payload_bytes, send);
         }
     }
 }

@@ -19,7 +19,7 @@ enum Part {
 }
 
 fn log(criterion: &mut Criterion) {
-    let site = Testbed::new(2);
+    let testbed = Testbed::new(2);
     for (part, name, effort) in [
         (Part::AppendAndPoll, "append_and_poll", Effort::Normal),
         (Part::Poll, "poll", Effort::MostlyPreparation),
@@ -28,7 +28,7 @@ fn log(criterion: &mut Criterion) {
             let name = format!("log/{name}_{ops}_ops_{payload_bytes}_bytes");
             let comparison = Comparison::new(criterion, name, effort);
             let routine = |group: &mut Group, iterations| run(group, part, ops, iterations);
-            comparison.backends(&site, Offloads::ALL, payload_bytes, routine);
+            comparison.backends(&testbed, Offloads::ALL, payload_bytes, routine);
         }
     }
 }

@@ -103,29 +103,29 @@ fn measure(
 }
 
 fn in_traffic(criterion: &mut Criterion) {
-    let site = Testbed::new(3);
-    if !site.has_ebpf() {
+    let testbed = Testbed::new(3);
+    if !testbed.has_ebpf() {
         return;
     }
     let _stats = match RunStats::enable() {
         Ok(stats) => stats,
         Err(e) => return skipped(&format!("cost of programs in traffic: {e}")),
     };
-    if let Err(e) = rounds(criterion, &site).and_then(|()| broadcasts(criterion)) {
+    if let Err(e) = rounds(criterion, &testbed).and_then(|()| broadcasts(criterion)) {
         skipped(&format!("cost of programs in traffic: {e}"));
     }
 }
 
 /// Measures the leader's and a follower's ingress program during rounds.
-fn rounds(criterion: &mut Criterion, site: &Testbed) -> io::Result<()> {
+fn rounds(criterion: &mut Criterion, testbed: &Testbed) -> io::Result<()> {
     for payload_bytes in [64, 512, 1350] {
         let name = format!("programs/in_traffic_{payload_bytes}_bytes");
         let mut comparison = Comparison::new(criterion, name, Effort::MostlyPreparation);
         for (name, member) in [("new_op", FOLLOWER), ("vote", LEADER)] {
             let offloads = Offloads::ALL;
             let config = GroupConfig { members: 3, backend: Backend::Ebpf, offloads, payload_bytes };
-            let mut group = Group::open(site, config);
-            let program = attached(site, member.index(), Direction::Ingress)?;
+            let mut group = Group::open(testbed, config);
+            let program = attached(testbed, member.index(), Direction::Ingress)?;
             comparison.variant(name, |count| {
                 let runs = runs_during(&program, || {
                     group.rounds(count);
@@ -147,11 +147,11 @@ fn broadcasts(criterion: &mut Criterion) -> io::Result<()> {
     let name = "programs/in_traffic_broadcast_64_bytes".to_owned();
     let mut comparison = Comparison::new(criterion, name, Effort::MostlyPreparation);
     for peers in [2, 4, 6] {
-        let site = Testbed::new(peers + 1);
+        let testbed = Testbed::new(peers + 1);
         let offloads = Offloads { broadcast: true, ..Offloads::NONE };
         let config = GroupConfig { members: peers + 1, backend: Backend::Ebpf, offloads, payload_bytes: 64 };
-        let mut group = Group::open(&site, config);
-        let program = attached(&site, LEADER.index(), Direction::Egress)?;
+        let mut group = Group::open(&testbed, config);
+        let program = attached(&testbed, LEADER.index(), Direction::Egress)?;
         let pass_through_ns = runs_during(&program, || group.send_messages(200)).ns_per_run();
         comparison.variant(&format!("to_{peers}"), |count| {
             let runs = runs_during(&program, || {
@@ -174,8 +174,8 @@ fn broadcasts(criterion: &mut Criterion) -> io::Result<()> {
     Ok(())
 }
 
-fn attached(site: &Testbed, member: usize, direction: Direction) -> io::Result<Attached> {
-    let fabric = site.fabric().expect("kernel programs run on virtual hosts");
+fn attached(testbed: &Testbed, member: usize, direction: Direction) -> io::Result<Attached> {
+    let fabric = testbed.fabric().expect("kernel programs run on virtual hosts");
     Attached::find(fabric.host(member), direction)
 }
 

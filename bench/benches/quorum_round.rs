@@ -9,11 +9,11 @@ use electrode::config::Offloads;
 
 fn quorum_round(criterion: &mut Criterion) {
     for members in [3, 5, 7] {
-        let site = Testbed::new(members);
+        let testbed = Testbed::new(members);
         for payload_bytes in [64, 1350] {
             let name = format!("quorum_round/{members}_replicas_{payload_bytes}_bytes");
             let comparison = Comparison::new(criterion, name, Effort::Normal);
-            comparison.backends(&site, Offloads::ALL, payload_bytes, Group::rounds);
+            comparison.backends(&testbed, Offloads::ALL, payload_bytes, Group::rounds);
         }
     }
 }

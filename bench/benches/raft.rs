@@ -10,7 +10,7 @@ use bytes::Bytes;
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::config::{Backend, EndpointConfig, UdpSend};
 use electrode::types::ReplicaId;
-use paxos_demo::config::Durability;
+use electrode_replica::Durability;
 use raft::StateRole;
 
 const MEMBERS: u8 = 5;
@@ -44,7 +44,7 @@ fn rounds(members: &mut [Member], entries: u64, count: u64) -> Duration {
 }
 
 fn raft(criterion: &mut Criterion) {
-    let site = Testbed::new(MEMBERS.into());
+    let testbed = Testbed::new(MEMBERS.into());
     let variants = [
         ("tcp", Network::Tcp, SOCKETS),
         ("udp", Network::Udp, SOCKETS),
@@ -53,14 +53,14 @@ fn raft(criterion: &mut Criterion) {
     for entries in [1, 16] {
         let mut comparison = Comparison::new(criterion, format!("raft/{entries}_entries"), Effort::Normal);
         for (name, network, backend) in
-            variants.into_iter().filter(|variant| site.backends().contains(&variant.2))
+            variants.into_iter().filter(|variant| testbed.backends().contains(&variant.2))
         {
-            let (dir, addresses) = (tempfile::tempdir().unwrap(), site.members());
+            let (dir, addresses) = (tempfile::tempdir().unwrap(), testbed.members());
             let open = |id: u8| {
                 let endpoint =
                     EndpointConfig { backend, ..EndpointConfig::new(addresses.clone(), ReplicaId(id)) };
                 let dir = dir.path().join(id.to_string());
-                site.on_host(id.into(), || {
+                testbed.on_host(id.into(), || {
                     Member::open(network, endpoint, Durability::Memory, &dir, None).unwrap()
                 })
             };

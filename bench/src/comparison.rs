@@ -60,14 +60,14 @@ impl<'a> Comparison<'a> {
     /// Measures `routine` on a new group for each backend, verifies each group and prints the summary.
     pub fn backends(
         mut self,
-        site: &Testbed,
+        testbed: &Testbed,
         offloads: Offloads,
         payload_bytes: usize,
         routine: impl Fn(&mut Group, u64) -> Duration,
     ) {
-        let members = site.members().len();
-        for backend in if members > 2 { site.backends() } else { site.unicast_backends() } {
-            let mut group = Group::open(site, GroupConfig { members, backend, offloads, payload_bytes });
+        let members = testbed.members().len();
+        for backend in if members > 2 { testbed.backends() } else { testbed.unicast_backends() } {
+            let mut group = Group::open(testbed, GroupConfig { members, backend, offloads, payload_bytes });
             self.variant(backend.name(), |iterations| routine(&mut group, iterations));
             group.settle();
             group.verify();

@@ -41,7 +41,7 @@ fn batch(op: u64) -> Batch {
 
 fn frame_between(from: ReplicaId, to: ReplicaId, parts: &[&[u8]], checksum: Checksum) -> Vec<u8> {
     let (members, mut datagram) = (members(), parts.concat());
-    Keys::new(Key::new(0, SECRET).expect("a secret")).seal(&mut datagram);
+    Keys::new(Key::new(0, SECRET).expect("the key is valid")).seal(&mut datagram);
     frame::build(MACS, members[from.index()], members[to.index()], &datagram, checksum)
 }
 

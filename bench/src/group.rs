@@ -48,17 +48,17 @@ impl Group {
     /// Opens all members on their hosts.
     ///
     /// # Panics
-    /// If an endpoint cannot be opened. [`Site::backends`] lists the available backends.
-    pub fn open(site: &Testbed, config: GroupConfig) -> Self {
-        let addresses = site.members();
-        assert_eq!(addresses.len(), config.members, "the site and the group differ in size");
+    /// If an endpoint cannot be opened. [`Testbed::backends`] lists the available backends.
+    pub fn open(testbed: &Testbed, config: GroupConfig) -> Self {
+        let addresses = testbed.members();
+        assert_eq!(addresses.len(), config.members, "the testbed and the group differ in size");
         let open = |member| {
             let mut endpoint = EndpointConfig::new(addresses.clone(), ReplicaId(member as u8));
             endpoint.backend = config.backend;
             endpoint.offloads = config.offloads;
             endpoint.log_slots = LOG_SLOTS;
             endpoint.quorum_window = LOG_SLOTS;
-            site.open(endpoint).unwrap_or_else(|e| panic!("member {member} of {config:?}: {e}"))
+            testbed.open(endpoint).unwrap_or_else(|e| panic!("member {member} of {config:?}: {e}"))
         };
         let mut endpoints: Vec<_> = (0..config.members).map(open).collect();
         endpoints[0].gate().lead(View(0), OpNumber(0)).expect("a fresh leader leads");
@@ -214,7 +214,9 @@ impl Group {
     pub fn send_messages(&mut self, count: usize) {
         for _ in 0..count {
             for member in 1..self.config.members {
-                self.endpoints[0].send_to_member(ReplicaId(member as u8), &[0; 64]).expect("a member");
+                self.endpoints[0]
+                    .send_to_member(ReplicaId(member as u8), &[0; 64])
+                    .expect("the member exists");
             }
             self.flush();
             self.poll_followers();

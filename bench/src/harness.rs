@@ -13,8 +13,8 @@ use std::time::Duration;
 use clap::Parser;
 use electrode::config::{Backend, EndpointConfig, UdpSend};
 use electrode::types::ReplicaId;
+use electrode_replica::ClusterConfig;
 use paxos_demo::cli::{BackendChoice, Cli, Command, EXIT_USAGE, ReplicaArgs};
-use paxos_demo::config::ClusterConfig;
 
 pub(crate) use self::frontend::{Frontend, Progress};
 

@@ -9,9 +9,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use electrode::fabric::{Fabric, FabricConfig};
-use paxos_demo::bench::under_load::WARM_UP;
-use paxos_demo::stop::Stop;
-use paxos_demo::workload::batch_socket::BatchSocket;
+use paxos_demo::lab::bench::under_load::WARM_UP;
+use paxos_demo::lab::stop::Stop;
+use paxos_demo::lab::workload::batch_socket::BatchSocket;
 
 use crate::peers::RunParams;
 

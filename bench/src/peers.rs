@@ -2,7 +2,7 @@
 //!
 //! | system | what it is |
 //! |---|---|
-//! | `ebpf` `udp` | our replica, with kernel programs and without ([`mod@paxos_demo::bench::run`]) |
+//! | `ebpf` `udp` | our replica, with kernel programs and without ([`mod@paxos_demo::lab::bench::run`]) |
 //! | `omnipaxos` | another library's consensus ([`crate::omni`]) over the batched sockets of `udp`, measured by the same code |
 //! | `omnipaxos-ebpf` | the same node on the kernel's fast path |
 //! | `omnipaxos-plain` | the same node over plain UDP: a system call for each datagram, out and in |
@@ -25,10 +25,10 @@ use std::path::PathBuf;
 
 use clap::ValueEnum;
 use electrode_replica::node::config::MTU_DEFAULT;
-use paxos_demo::bench::run::RunSpec;
 use paxos_demo::cli::{BackendChoice, HookChoice};
 use paxos_demo::config::{Batching, OffloadChoice};
-use paxos_demo::report::{Batch, Latency, Run, Setting, jumbo};
+use paxos_demo::lab::bench::run::RunSpec;
+use paxos_demo::lab::report::{Batch, Latency, Run, Setting, jumbo};
 use serde::Serialize;
 
 /// The report that `--json` writes.
@@ -188,7 +188,7 @@ pub struct PeerRun {
 }
 
 impl PeerRun {
-    /// Converts a result of [`paxos_demo::bench::run::measure`].
+    /// Converts a result of [`paxos_demo::lab::bench::run::measure`].
     pub fn of(system: System, run: &Run) -> Self {
         Self {
             system,

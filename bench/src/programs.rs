@@ -229,7 +229,7 @@ fn interquartile_mean(ns: &mut [u32]) -> f64 {
 }
 
 fn put(map: &impl MapCore, index: u32, value: &[u8]) {
-    map.update(&index.to_ne_bytes(), value, MapFlags::ANY).expect("an element of an array map");
+    map.update(&index.to_ne_bytes(), value, MapFlags::ANY).expect("the index is within the array map");
 }
 
 /// Structs of the C headers: plain integers without padding.

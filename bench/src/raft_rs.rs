@@ -19,7 +19,7 @@ use bytes::{Buf, Bytes};
 use electrode::config::EndpointConfig;
 use electrode::fabric::BpfFs;
 use electrode_raft::Acks;
-use paxos_demo::config::Durability;
+use electrode_replica::Durability;
 use raft::RawNode;
 use raft::eraftpb::{Entry, Message, MessageType};
 

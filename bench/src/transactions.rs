@@ -19,8 +19,8 @@ use electrode::fabric::{Fabric, FabricConfig};
 use electrode_replica::client::session::Group as Members;
 use electrode_replica::{Client, Group, Node};
 use fastrand::Rng;
-use paxos_demo::report::Repeat;
-use paxos_demo::stop::Stop;
+use paxos_demo::lab::report::Repeat;
+use paxos_demo::lab::stop::Stop;
 
 use self::procedure::{Committed, Procedure, read, transact};
 use self::rows::{Key, Rows};
@@ -127,7 +127,8 @@ pub fn measure(spec: &Spec, stop: &Stop) -> Result<Run, Box<dyn Error>> {
         nodes.push(host.netns().run(|| builder.start())??);
     }
     let client = client_netns.run(|| Client::connect(&group))??;
-    let mut status_client = client_netns.run(|| paxos_demo::client::Client::open(Members::new(&group)))??;
+    let mut status_client =
+        client_netns.run(|| paxos_demo::store::client::Client::open(Members::new(&group)))??;
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
 
     let mut history = runtime.block_on(populate(&client, spec))?;

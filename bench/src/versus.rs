@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use comfy_table::Table;
-use paxos_demo::bench::table::{grouped, short};
 use paxos_demo::cli::{EXIT_DONE, EXIT_FAILED};
-use paxos_demo::report::{Host, Pairs, Repeat, median};
+use paxos_demo::lab::bench::table::{grouped, short};
+use paxos_demo::lab::report::{Host, Pairs, Repeat, median};
 use serde::Serialize;
 
 /// Version of the report's schema.

@@ -26,7 +26,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use electrode::fabric::FabricError;
 use electrode_replica::{App, At, OpenError};
-use paxos_demo::stop::Stop;
+use paxos_demo::lab::stop::Stop;
 use serde::{Deserialize, Serialize};
 
 use self::history::History;
@@ -97,11 +97,11 @@ impl System {
     }
 
     /// Returns the reason if the system cannot be measured with writes to this node.
-    pub fn unavailable_reason(self, at: WriteTarget) -> Option<&'static str> {
+    pub fn unavailable_reason(self, target: WriteTarget) -> Option<&'static str> {
         match self {
             Self::Ebpf | Self::Udp => None,
             _ if !cfg!(feature = "openraft") => Some("this was built without the feature `openraft`"),
-            _ if at == WriteTarget::Follower => {
+            _ if target == WriteTarget::Follower => {
                 Some("its followers do not forward writes; the application has to")
             }
             _ => None,

@@ -144,7 +144,7 @@ __noinline int elec_copy(struct __sk_buff *skb, struct elec_template *tmpl, __u3
 		elec_record_missed(tmpl, peer, ELEC_CLONE_UNRESOLVED);
 		return 0;
 	}
-	/* Without private headers this copy and all after it are missed. */
+	/* Once a rewrite has failed, the headers are unreliable, so no further copy is sent. */
 	if (tmpl->broken || elec_readdress(skb, &tmpl->dest, &cfg->members[peer], hop)) {
 		tmpl->broken = 1;
 		elec_record_missed(tmpl, peer, ELEC_CLONE_FAILED);

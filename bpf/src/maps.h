@@ -129,7 +129,7 @@ struct {
 
 /* Bounds a word index in a read batch without a branch, which in a loop would multiply the verifier's work. */
 #define ELEC_BATCH_MASK 0xff
-_Static_assert(ELEC_BATCH_WORDS <= ELEC_BATCH_MASK, "every word of a row");
+_Static_assert(ELEC_BATCH_WORDS <= ELEC_BATCH_MASK, "the mask covers a whole read batch");
 
 struct elec_scratch {
 	__u8 payload[ELEC_SUM_CHUNKS * ELEC_SUM_BYTES];

@@ -64,7 +64,7 @@ pub fn run(fabric: Result<Fabric, FabricError>, out: &mut dyn Write) -> Result<(
     Ok(())
 }
 
-/// A socket stays in the namespace in which it is opened, and so do the programs of its endpoint.
+/// Opens each endpoint in its host's network namespace, where its socket and programs then stay.
 fn on_hosts(fabric: &Fabric) -> Result<Vec<Endpoint>, Box<dyn Error>> {
     let members: Vec<SocketAddr> = fabric.hosts().iter().map(|host| (host.addr(), PORT).into()).collect();
     let mut endpoints = Vec::new();

@@ -107,7 +107,7 @@ pub struct Header {
     pub group: U32,
     /// Bit i: member i gets a copy of this broadcast.
     pub targets: U32,
-    /// Hash of what all members must agree on.
+    /// Hash of the settings on which all members must agree.
     pub config_hash: U64,
     /// View of the sender.
     pub view: U64,

@@ -77,7 +77,7 @@ pub enum Clock {
     Monotonic,
     /// A virtual time that the caller advances.
     Virtual(Arc<AtomicU64>),
-    /// A virtual time with an offset on the wall clock.
+    /// A virtual time whose wall clock is skewed by a fixed offset.
     Wrong {
         /// The virtual time.
         now: Arc<AtomicU64>,
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn yield_reports_contention() {
-        assert!(eventually(false), "sometimes nobody waits for this CPU");
+        assert!(eventually(false), "some yields are uncontended");
         let done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
@@ -193,7 +193,7 @@ mod tests {
             });
             let contended = contended.join();
             done.store(true, Ordering::Relaxed);
-            assert!(contended.unwrap(), "the other thread wants this CPU all the time");
+            assert!(contended.unwrap(), "another thread is spinning on this CPU");
         });
     }
 }

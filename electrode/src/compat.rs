@@ -54,6 +54,18 @@ pub(crate) mod rules {
     pub use crate::rules::{Progress as News, progress as news};
 }
 
+pub(crate) mod udp_offload {
+    pub use crate::udp_offload::{
+        attach_buffer as make_room, segment_size as segment_of, set_gro as take_joined,
+        set_segment_size as cut_into,
+    };
+}
+
+#[cfg(feature = "simulation")]
+pub(crate) mod simulation {
+    pub use crate::simulation::{CacheTable as Answering, LeaderProgress as Heard};
+}
+
 #[doc(hidden)]
 #[rustfmt::skip]
 impl Interface {
@@ -111,4 +123,19 @@ impl CacheEntry {
 impl<'a> ReadBatch<'a> {
     pub fn answered(self, responses: Vec<u8>, response: &[u8]) -> Option<Vec<u8>> { self.append_response(responses, response) }
     pub fn question_at(self, offset: usize) -> Option<(&'a [u8], Option<usize>)> { self.query_at(offset) }
+}
+
+#[cfg(all(feature = "simulation", ebpf))]
+#[doc(hidden)]
+#[rustfmt::skip]
+impl crate::simulation::TestHook {
+    pub fn takes(self, frame: &[u8]) -> bool { self.accepts(frame) }
+}
+
+#[cfg(all(feature = "simulation", ebpf))]
+#[doc(hidden)]
+#[rustfmt::skip]
+impl crate::simulation::Bytecode {
+    pub fn meet_carrier(&self) { self.count_template() }
+    pub fn miss(&self, op: crate::types::OpNumber, view: crate::types::View, peer: usize) { self.record_missed(op, view, peer) }
 }

@@ -89,7 +89,7 @@ pub enum Error {
         /// The cause.
         source: io::Error,
     },
-    /// A peer knows a later process of this member.
+    /// A peer knows a later incarnation of this member.
     #[error(
         "a peer knows incarnation {known} of this member, but this process is incarnation {incarnation}: \
          another process has the same ID, or the directory was lost and the clock is behind"

@@ -123,6 +123,7 @@ pub mod privileges;
 pub mod probe;
 
 pub mod auth;
+pub mod cpu_yield;
 #[cfg(all(feature = "fabric", target_os = "linux"))]
 pub mod fabric;
 pub mod flow;
@@ -133,8 +134,6 @@ pub mod quorum;
 pub mod abi;
 #[doc(hidden)]
 pub mod clock;
-#[doc(hidden)]
-pub mod cpu_yield;
 #[doc(hidden)]
 pub mod model;
 #[doc(hidden)]

@@ -21,7 +21,7 @@ pub const DIR: &str = "/sys/fs/bpf/electrode";
 /// Returns whether a BPF file system is mounted at the parent of [`DIR`].
 pub fn is_bpffs_mounted() -> bool {
     #[cfg(ebpf)]
-    return Path::new(DIR).parent().is_some_and(crate::backend::ebpf::pinned_log::is_bpf);
+    return Path::new(DIR).parent().is_some_and(crate::backend::ebpf::pinned_log::is_bpffs);
     #[cfg(not(ebpf))]
     false
 }

@@ -101,10 +101,18 @@ mod tests {
         assert_eq!(quorum_point(&ops(&[9, 7, 5]), three, 2), OpNumber(7));
         assert_eq!(quorum_point(&ops(&[9, 0, 0]), three, 2), OpNumber(0));
         assert_eq!(quorum_point(&ops(&[9, 7, 5]), three, 3), OpNumber(5));
-        assert_eq!(quorum_point(&ops(&[9, 7, 5]), three, 4), OpNumber(0), "more than there are");
-        assert_eq!(quorum_point(&ops(&[9, 7, 5]), three, 0), OpNumber(0), "zero is refused");
+        assert_eq!(
+            quorum_point(&ops(&[9, 7, 5]), three, 4),
+            OpNumber(0),
+            "the threshold exceeds the number of voters"
+        );
+        assert_eq!(
+            quorum_point(&ops(&[9, 7, 5]), three, 0),
+            OpNumber(0),
+            "a threshold of zero is never reached"
+        );
         assert_eq!(quorum_point(&ops(&[9, 7, 5]), ReplicaSet::from_mask(0b110), 1), OpNumber(7));
-        assert_eq!(quorum_point(&ops(&[9]), three, 1), OpNumber(9), "missing entries hold nothing");
+        assert_eq!(quorum_point(&ops(&[9]), three, 1), OpNumber(9), "missing entries count as 0");
     }
 
     #[test]

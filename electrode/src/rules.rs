@@ -264,9 +264,9 @@ pub struct RoundState {
     pub view: View,
     /// Tag of the round.
     pub round_tag: u64,
-    /// Who may vote.
+    /// The peers whose acks count.
     pub voters: ReplicaSet,
-    /// How many votes complete it; zero is never reached.
+    /// The number of acks that completes the round. Zero is never reached.
     pub threshold: u32,
 }
 
@@ -282,11 +282,11 @@ pub struct Vote {
 /// The number of votes in a round, relative to its threshold (L3).
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Tally {
-    /// More are needed.
+    /// The round needs more votes.
     Below,
-    /// This very vote completes the round: wake user space.
+    /// This vote completes the round, and may wake user space.
     Completes,
-    /// It was complete before.
+    /// The round was already complete.
     Above,
 }
 

@@ -1,11 +1,14 @@
 //! Hooks for simulating the network, kernel programs and clock. This interface is unstable, and meant for the project's tests.
 
 #[cfg(ebpf)]
-pub use crate::backend::ebpf::test_run::{Bytecode, TestHook, TestRunError};
+pub use crate::backend::ebpf::test_run::{Bytecode, TestHook, TestRunError, outcome};
 pub use crate::backend::{CacheTable, FastPath, LeaderProgress, Logged, Opening, RoundSlot, Wake};
 pub use crate::clock::Clock;
 pub use crate::endpoint::Plants as EndpointPlants;
 pub use crate::net::socket::Transport;
+
+#[doc(hidden)]
+pub use crate::compat::simulation::*;
 
 /// Checks that this process can load the kernel programs.
 pub fn kernel_programs() -> crate::Result<()> {

@@ -25,7 +25,7 @@ use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 pub struct Origin {
     /// Consensus group.
     pub group: u32,
-    /// Hash of what all members must agree on.
+    /// Hash of the settings on which all members must agree.
     pub config_hash: u64,
     /// The sending member, or `None` for a client.
     pub sender: Option<ReplicaId>,

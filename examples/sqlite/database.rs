@@ -284,20 +284,20 @@ fn run_statements(connection: &Connection, request: &Statements) -> Result<Respo
         };
         // The suffix keeps a client from reusing this module's cached statements, which are authorised already.
         let mut prepared = connection.prepare_cached(&format!("{sql};"))?;
-        let mut lines = Vec::new();
+        let mut json_rows = Vec::new();
         let mut rows = prepared.query(params_from_iter(parameters.iter().map(to_sql)))?;
         bytes += 3;
         while let Some(row) = rows.next()? {
-            let line = (0..row.as_ref().column_count())
+            let json_row = (0..row.as_ref().column_count())
                 .map(|column| to_json(row.get_ref(column)?))
                 .collect::<Result<Value, _>>()?;
-            bytes += line.to_string().len() + 1;
+            bytes += json_row.to_string().len() + 1;
             if bytes > RESPONSE_BYTES_MAX {
                 return Err("the rows exceed 1 MiB".into());
             }
-            lines.push(line);
+            json_rows.push(json_row);
         }
-        results.push(lines);
+        results.push(json_rows);
     }
     Ok(Response::Rows(results))
 }

@@ -20,7 +20,7 @@ pub mod stop;
 
 use std::io;
 
-use electrode_replica::node::config::ConfigError;
+use electrode_replica::ConfigError;
 use electrode_replica::node::key_file::KeyFileError;
 
 /// An error of `client`, `reload` or `stop`.

@@ -40,7 +40,7 @@ pub struct Cli {
 }
 
 /// Multi-Paxos (Viewstamped Replication) over Electrode: reference replica, demo and benchmark.
-// `Command` is exhaustive and released, so later subcommands are added here.
+// Adds further subcommands. New variants in `Command` would break the public API.
 #[derive(Debug, Parser)]
 #[command(name = "paxos-demo", version, arg_required_else_help = true)]
 enum Program {

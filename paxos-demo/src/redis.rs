@@ -320,7 +320,7 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         .with_read_ahead(server.pipeline_budget)
         .with_socket(socket)
         .with_scheduler(server.scheduler)
-        .with_arguments_of(server.argument_bytes_max)
+        .with_argument_limit(server.argument_bytes_max)
         .serve()
         .await;
     shared.clients.fetch_sub(1, Ordering::Relaxed);

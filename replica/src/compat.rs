@@ -12,6 +12,7 @@ use bytes::Bytes;
 use electrode::endpoint::{Endpoint, Validity};
 use electrode::types::{OpNumber, ReplicaId};
 
+use crate::client::node_status::Leaving;
 use crate::client::read_batch::ReadBatcher;
 use crate::client::session::Session;
 use crate::config::key_file::KeyIds;
@@ -29,7 +30,6 @@ use crate::digest::Chain;
 use crate::node::driver::Driver;
 use crate::node::local::{LocalClient, LocalTransport};
 use crate::node::metrics::{Metrics, Monitor};
-use crate::node::process::Leaving;
 use crate::node::settings::SettingsSource;
 use crate::storage::disk::Stepper;
 use crate::wire::address::{MemberAddress, MemberAddresses};
@@ -82,6 +82,7 @@ pub(crate) mod core_stages {
 }
 
 pub(crate) mod node {
+    pub use crate::client::{node_status as process, status_client};
     pub use crate::node::metrics as vitals;
 
     /// The settings of cluster.toml.
@@ -122,7 +123,7 @@ pub(crate) mod node_metrics {
 }
 
 pub(crate) mod storage {
-    pub use crate::storage::IfEmpty as Empty;
+    pub use crate::storage::{IfEmpty as Empty, open_with_kernel_log as open_beside};
 }
 
 pub(crate) mod testing {
@@ -149,6 +150,36 @@ pub(crate) mod wire_message {
         TAG_READ_BATCH as TAG_ROW, TAG_READ_BATCH_REPLY as TAG_ROW_REPLY, TAG_SNAPSHOT_CHUNK as TAG_COPY,
         TAG_SNAPSHOT_REQUEST as TAG_GET_COPY, WINDOW_FRAGMENTS as WINDOW_PARTS,
     };
+}
+
+pub(crate) mod client_socket {
+    pub use crate::client::socket::is_transient as is_passing;
+}
+
+pub(crate) mod client_status_client {
+    pub use crate::client::status_client::RESPONSE_TIMEOUT as ANSWER_TIMEOUT;
+}
+
+#[cfg(feature = "simulation")]
+pub(crate) mod simulate {
+    pub use crate::simulate::{fault_profile as weather, run_workload as run_in, scenario as story};
+}
+
+#[cfg(feature = "simulation")]
+pub(crate) mod simulate_fault_profile {
+    pub use crate::simulate::fault_profile::{FaultProfile as Weather, Timeouts as Times};
+}
+
+#[cfg(feature = "simulation")]
+pub(crate) mod simulate_scenario {
+    pub use crate::simulate::scenario::{
+        Failure as Spoiled, ParseError as StoryError, Scenario as Story, ScenarioResult as Told,
+    };
+}
+
+#[cfg(feature = "simulation")]
+pub(crate) mod simulate_workload {
+    pub use crate::simulate::workload::Response as Answer;
 }
 
 #[doc(hidden)]
@@ -215,6 +246,9 @@ impl<C> Session<C> {
 #[doc(hidden)]
 #[rustfmt::skip]
 impl<M: StateMachine> Replica<M> {
+    pub fn on_get_copy(&mut self, now: u64, from: std::net::SocketAddr, request: crate::wire::message::SnapshotRequest) { self.on_backup_request(now, from, request) }
+    pub fn on_have(&mut self, now: u64, from: std::net::SocketAddr, have: crate::wire::message::FragmentAck) { self.on_fragment_ack(now, from, have) }
+    pub fn on_part(&mut self, now: u64, from: std::net::SocketAddr, fragment: crate::wire::message::Fragment<'_>) { self.on_fragment(now, from, fragment) }
     pub fn answers(&self) -> &ReplyCounters { self.reply_counters() }
     pub fn change_place(&mut self, now: u64, member: ReplicaId, from: Option<SocketAddr>, to: SocketAddr, dry_run: bool) -> ChangeProgress { self.change_address(now, member, from, to, dry_run) }
     pub fn electorate(&self) -> Voters { self.voters() }
@@ -302,6 +336,7 @@ impl<M: StateMachine> Service<M> {
 #[doc(hidden)]
 #[rustfmt::skip]
 impl SnapshotStream {
+    pub fn as_read(bytes: &bytes::Bytes) -> Self { Self::incremental(bytes) }
     pub fn portion(&mut self, offset: u64, bytes: usize) -> Option<Bytes> { self.read_at(offset, bytes) }
 }
 
@@ -396,4 +431,18 @@ impl<'a> ReadBatch<'a> {
 #[rustfmt::skip]
 impl PeerMessage {
     pub fn is_of_its_moment(&self) -> bool { self.needs_replay_protection() }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl crate::core::batcher::Batcher {
+    pub fn next_holds_part(&self) -> bool { self.next_has_fragment() }
+}
+
+#[cfg(feature = "simulation")]
+#[doc(hidden)]
+#[rustfmt::skip]
+impl crate::simulate::scenario::Scenario {
+    pub fn plant(&self) -> crate::core::plant::Plant { self.planted_bug() }
+    pub fn tell(&self, seed: u64, bugs: crate::core::plant::Plants, application: crate::simulate::scenario::Application) -> crate::simulate::scenario::ScenarioResult { self.run(seed, bugs, application) }
 }

@@ -48,8 +48,8 @@ pub(crate) const STACK_BYTES: usize = 8 << 20;
 ///         self.0 = command.to_vec();
 ///         Ok(())
 ///     }
-///     fn read(&self, _: &[u8], answer: &mut Vec<u8>) {
-///         answer.extend_from_slice(&self.0);
+///     fn read(&self, _: &[u8], response: &mut Vec<u8>) {
+///         response.extend_from_slice(&self.0);
 ///     }
 ///     fn image(&self) -> Image {
 ///         let value = self.0.clone();

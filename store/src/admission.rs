@@ -21,7 +21,8 @@ pub fn scans_too_much(commands: Strings<'_>) -> bool {
 }
 
 impl KvStore {
-    /// False for a transaction that could reach the store's size limit halfway, after `pending_bytes` of other commands.
+    /// Returns `false` for a transaction that could reach the store's size limit halfway, after
+    /// `pending_bytes` of other commands.
     pub(super) fn fits_whole(&self, command: &[u8], pending_bytes: usize) -> bool {
         // A command is longer than what it adds, and has at least a header's length per pair. APPEND needs room for the whole value.
         let bytes = pending_bytes + command.len();

@@ -9,8 +9,8 @@ use electrode_replica::client::socket::{ignore_transient, receive};
 
 use crate::session::{CommandTooLong, Group, RequestError, Session, Step};
 use crate::{Command, CommandError, Outcome};
-use electrode_replica::node::process::NodeStatus;
-use electrode_replica::node::status_client::StatusClient;
+use electrode_replica::client::node_status::NodeStatus;
+use electrode_replica::client::status_client::StatusClient;
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]

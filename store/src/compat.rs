@@ -14,6 +14,18 @@ pub(crate) mod workload {
     pub use crate::workload::BusyPoll as Look;
 }
 
+pub(crate) mod root {
+    pub use crate::command_buffer as gathering;
+}
+
+pub(crate) mod command_buffer {
+    pub use crate::command_buffer::CommandBuffer as Gathering;
+}
+
+pub(crate) mod outcome {
+    pub use crate::outcome::SHORT_ENTRY_BYTES as SHORT_SHARE_BYTES;
+}
+
 #[doc(hidden)]
 #[rustfmt::skip]
 impl<'a> Command<'a> {
@@ -32,4 +44,16 @@ impl BatchSocket {
     pub fn apart(self) -> Self { self.without_gso() }
     pub fn look_and_receive(&mut self) -> std::io::Result<usize> { self.receive_busy_polling() }
     pub fn send_apart<'p>(&mut self, packets: impl Iterator<Item = &'p [u8]>) -> std::io::Result<()> { self.send_without_gso(packets) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl<'a> crate::scripting::ScriptCommand<'a> {
+    pub fn is_one(command: &[u8]) -> bool { Self::is_script_command(command) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl crate::command_buffer::CommandBuffer {
+    pub fn take_back(&mut self, start: usize) { self.pop(start) }
 }

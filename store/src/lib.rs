@@ -57,6 +57,9 @@ pub use watches::Watched;
 use electrode_replica::{Builder, Group, RawNode};
 use thiserror::Error;
 
+#[doc(hidden)]
+pub use crate::compat::root::*;
+
 /// Returns a builder for member `id` of a group that replicates the store.
 #[inline(never)] // The replica is compiled here, so it is optimised even if the caller is not.
 pub fn node_builder(group: Group, id: u8) -> Builder<RawNode> {

@@ -4,6 +4,9 @@ use super::strings::length;
 use super::{CommandError, Fields};
 use thiserror::Error;
 
+#[doc(hidden)]
+pub use crate::compat::outcome::*;
+
 const ABSENT: u8 = 0;
 const DONE: u8 = 1;
 const VALUE: u8 = 2;

@@ -18,7 +18,7 @@ use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligne
 use super::admission::scans_too_much;
 use super::pair_map::PairMap;
 use super::pairs::PAIR_OVERHEAD_BYTES;
-use super::scripting::{ScriptCommand, Scripting, unwrapped};
+use super::scripting::{ScriptCommand, Scripting, inner_command};
 use super::watches::Watches;
 use super::watches::patterns::Patterns;
 use super::{Command, KEPT_RESULT_BYTES_MAX, KvStore};
@@ -124,7 +124,7 @@ impl StateMachine for KvStore {
     }
 
     fn grows(&self, command: &[u8]) -> bool {
-        match Command::parse(unwrapped(command)) {
+        match Command::parse(inner_command(command)) {
             Ok(command) => command.grows(),
             Err(_) => matches!(ScriptCommand::parse(command), Ok(ScriptCommand::Load { .. })),
         }
@@ -151,7 +151,7 @@ impl StateMachine for KvStore {
     }
 
     fn invalidations(&self, command: &[u8], invalidations: &mut Invalidations) {
-        if let Ok(command) = Command::parse(unwrapped(command)) {
+        if let Ok(command) = Command::parse(inner_command(command)) {
             command.invalidate(invalidations);
         }
     }

@@ -51,7 +51,8 @@ pub enum Reserve {
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ScriptCommand<'a> {
-    /// Watches and reads keys. If earlier rounds have reserved one, returns their number as an `Integer`: the round is queued, and asks again.
+    /// Watches and reads keys. If earlier rounds have reserved one, returns their count as an `Integer`: the
+    /// round is queued and must poll.
     ///
     /// Otherwise returns `Results`: the watch's sequence number, 1 if the round holds a reservation, the
     /// clock, and the results of `Get` and `ExpireTime` for as many names as fit.
@@ -154,7 +155,7 @@ impl<'a> ScriptCommand<'a> {
 }
 
 /// The commit within a `Finish`, or else the command itself.
-pub(super) fn unwrapped(command: &[u8]) -> &[u8] {
+pub(super) fn inner_command(command: &[u8]) -> &[u8] {
     match command {
         [FINISH, ..] => command.get(FINISH_HEADER_BYTES..).unwrap_or_default(),
         _ => command,

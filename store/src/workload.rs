@@ -13,7 +13,7 @@ mod control;
 mod keys;
 mod link;
 pub mod model;
-mod seconds;
+mod p99_per_second;
 mod unanswered;
 
 use std::collections::HashMap;
@@ -30,7 +30,7 @@ pub use self::control::{Control, Phase};
 pub use self::keys::{Keys, Skew};
 use self::link::Link;
 use self::model::Model;
-use self::seconds::Seconds;
+use self::p99_per_second::P99PerSecond;
 pub use self::unanswered::Unanswered;
 use crate::VALUE_BYTES_MAX;
 use crate::session::{CommandTooLong, Group, Session, Step, random_id};
@@ -207,7 +207,7 @@ struct Run<'a> {
     command: Vec<u8>,
     phase: Phase,
     window_start: Option<Instant>,
-    seconds: Option<Seconds>,
+    seconds: Option<P99PerSecond>,
     /// Not yet reported to `control`.
     written_bytes: u64,
     outcome: Outcome,
@@ -317,7 +317,7 @@ impl<'a> Run<'a> {
         match (self.phase, phase) {
             (_, Phase::Measure) => {
                 self.window_start = Some(now);
-                self.seconds = self.load.rate.map(|_| Seconds::new(now));
+                self.seconds = self.load.rate.map(|_| P99PerSecond::new(now));
             }
             (Phase::Measure, _) => self.end_window(now),
             _ => {}
@@ -362,8 +362,8 @@ impl<'a> Run<'a> {
     fn on_packet(&mut self, packet: &Packet<'_>, now: Instant) {
         let (id, is_transfer) = match packet {
             Packet::Reply(reply) => (reply.client, reply.status == ReplyStatus::Large),
-            Packet::Have(have) => (have.client, true),
-            Packet::Part(part) => (part.client, true),
+            Packet::Have(ack) => (ack.client, true),
+            Packet::Part(fragment) => (fragment.client, true),
             _ => return,
         };
         let Some(&index) = self.by_id.get(&id) else { return };

@@ -6,12 +6,12 @@ use std::process::ExitCode;
 use bench::memcached;
 use bench::peers::{RunParams, System};
 use clap::Parser;
-use paxos_demo::bench::progress::Progress;
-use paxos_demo::bench::run;
-use paxos_demo::bench::table::{grouped, table};
 use paxos_demo::cli::EXIT_DONE;
-use paxos_demo::report::quantile;
-use paxos_demo::stop::Stop;
+use paxos_demo::lab::bench::progress::Progress;
+use paxos_demo::lab::bench::run;
+use paxos_demo::lab::bench::table::{grouped, table};
+use paxos_demo::lab::report::quantile;
+use paxos_demo::lab::stop::Stop;
 
 /// Compare the GETs per second of five replicas and of one single-threaded, unreplicated memcached, both over UDP, in
 /// interleaved pairs.

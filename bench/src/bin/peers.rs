@@ -6,15 +6,15 @@ use std::process::ExitCode;
 use bench::peers::{self, PeerRun, PeersReport, RunParams, System, ratio, table};
 use bench::versus;
 use clap::Parser;
-use paxos_demo::bench::disk::RawDisk;
-use paxos_demo::bench::progress::Progress;
-use paxos_demo::bench::run::{self, Measured};
-use paxos_demo::bench::table::one_line;
-use paxos_demo::bench::traffic::{self, Traffic};
+use electrode_replica::Durability;
 use paxos_demo::cli::LinkArgs;
-use paxos_demo::config::Durability;
-use paxos_demo::report::{Batch, jumbo};
-use paxos_demo::stop::Stop;
+use paxos_demo::lab::bench::disk::RawDisk;
+use paxos_demo::lab::bench::progress::Progress;
+use paxos_demo::lab::bench::run::{self, Measured};
+use paxos_demo::lab::bench::table::one_line;
+use paxos_demo::lab::bench::traffic::{self, Traffic};
+use paxos_demo::lab::report::{Batch, jumbo};
+use paxos_demo::lab::stop::Stop;
 use paxos_demo::store::VALUE_BYTES_MAX;
 
 /// The harness of OmniPaxos and raft-rs does not fragment commands.
@@ -156,7 +156,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
         }
     }
     progress.finish();
-    let host = paxos_demo::bench::report(&ours).host;
+    let host = paxos_demo::lab::bench::report(&ours).host;
     let ratios = ratio::ratios(&runs);
     let report = PeersReport { schema: versus::SCHEMA, host, notes, runs, ratios };
     let errors = report.runs.iter().map(|run| run.errors).sum();

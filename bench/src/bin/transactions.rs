@@ -5,11 +5,11 @@ use std::process::ExitCode;
 
 use bench::transactions::{Run, Spec, System, Workload, measure};
 use clap::{Parser, ValueEnum};
-use paxos_demo::bench::progress::Progress;
-use paxos_demo::bench::table::{grouped, table};
 use paxos_demo::cli::EXIT_DONE;
-use paxos_demo::report::{Pairs, median};
-use paxos_demo::stop::Stop;
+use paxos_demo::lab::bench::progress::Progress;
+use paxos_demo::lab::bench::table::{grouped, table};
+use paxos_demo::lab::report::{Pairs, median};
+use paxos_demo::lab::stop::Stop;
 
 /// Compare optimistic transactions with reads served by the leader's kernel or by its process. Runs are interleaved and
 /// checked for serializability.

@@ -7,11 +7,11 @@ use bench::versus;
 use bench::visits::report::{Report, Run};
 use bench::visits::{self, Spec, System, WriteTarget};
 use clap::Parser;
-use paxos_demo::bench::progress::Progress;
-use paxos_demo::bench::table::{grouped, short};
+use paxos_demo::lab::bench::progress::Progress;
+use paxos_demo::lab::bench::table::{grouped, short};
+use paxos_demo::lab::report::Host;
+use paxos_demo::lab::stop::Stop;
 use paxos_demo::measure;
-use paxos_demo::report::Host;
-use paxos_demo::stop::Stop;
 
 /// Compare the write performance of Electrode and openraft in interleaved runs, with all members in one process.
 #[derive(Debug, Parser)]
@@ -93,7 +93,7 @@ fn compare(args: &Args) -> Result<u8, Box<dyn std::error::Error>> {
         cpus: measure::cpus(),
         hook: String::new(),
         fabric: "bridge".to_owned(),
-        commit: paxos_demo::bench::commit(),
+        commit: paxos_demo::lab::bench::commit(),
     };
     let report = Report::new(host, notes, runs);
     let errors = report.runs.iter().map(|run| run.errors).sum();

@@ -7,16 +7,16 @@ use std::ops::Range;
 use bytes::Bytes;
 use electrode::Endpoint;
 use electrode::types::{OpNumber, ReplicaId, View};
-use paxos_demo::batch::BatchEntry;
-use paxos_demo::client_table::Lookup;
-use paxos_demo::in_flight::{InFlight, InFlightLookup};
-use paxos_demo::message::{ClientReply, ClientRequest, Packet, ReplyStatus, part_bytes_max};
-use paxos_demo::node::{Node, NodeStatus};
+use electrode_replica::client::node_status::{Node, NodeStatus};
+use electrode_replica::core::client_table::Lookup;
+use electrode_replica::core::in_flight::{InFlight, InFlightLookup};
+use electrode_replica::core::status::{Counters, RoleName, Status};
+use electrode_replica::wire::batch::BatchEntry;
+use electrode_replica::wire::message::{ClientReply, ClientRequest, Packet, ReplyStatus, part_bytes_max};
 use paxos_demo::replica::CLIENT_SESSIONS_MAX;
 use paxos_demo::service::Service;
-use paxos_demo::session::READ;
-use paxos_demo::state_machine::{Command, fitting};
-use paxos_demo::status::{Counters, RoleName, Status};
+use paxos_demo::store::session::READ;
+use paxos_demo::store::{Command, fitting};
 
 use super::Result;
 

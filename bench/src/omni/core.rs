@@ -190,7 +190,7 @@ impl Core {
                 self.cpu_yield.iter_mut().for_each(CpuYield::after_step);
             }
             let LogEntry::Decided(op) = entry else {
-                unreachable!("neither trimmed before it was applied nor a stop sign: {entry:?}")
+                unreachable!("expected a decided entry, got {entry:?}")
             };
             frontend.apply(op.client, op.request, &op.command);
         }

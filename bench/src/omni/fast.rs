@@ -175,7 +175,7 @@ impl FastPath {
             paxos.read_entries(sent as usize..length).into_iter().flatten().map(op).collect();
         transport.broadcast(
             length as u64,
-            bincode::serde::encode_to_vec(&entries, CODEC).expect("a list of bytes"),
+            bincode::serde::encode_to_vec(&entries, CODEC).expect("entries are serializable"),
         );
     }
 }

@@ -1,6 +1,6 @@
 //! Ratios of eBPF to each other system, computed from pairs of runs in the same repeat.
 
-use paxos_demo::report::{Pairs, Repeat};
+use paxos_demo::lab::report::{Pairs, Repeat};
 use serde::Serialize;
 
 use super::{PeerRun, System};
@@ -56,8 +56,8 @@ impl Repeat for PeerRun {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use paxos_demo::config::Batching;
-    use paxos_demo::report::{Batch, Latency};
+    use electrode_replica::Batching;
+    use paxos_demo::lab::report::{Batch, Latency};
 
     pub fn run(system: System, clients: usize, repeat: usize, throughput_rps: f64) -> PeerRun {
         PeerRun {

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use electrode::fabric::{Fabric, FabricConfig, FabricError};
-use paxos_demo::bench::traffic::{self, Traffic};
-use paxos_demo::bench::under_load::WARM_UP;
+use electrode_replica::Batching;
 use paxos_demo::cli::LinkArgs;
-use paxos_demo::config::Batching;
-use paxos_demo::measure::MachineCpu;
-use paxos_demo::report::{Batch, Latency, round};
-use paxos_demo::stop::Stop;
-use paxos_demo::workload::{Control, Phase};
+use paxos_demo::lab::bench::traffic::{self, Traffic};
+use paxos_demo::lab::bench::under_load::WARM_UP;
+use paxos_demo::lab::measure::MachineCpu;
+use paxos_demo::lab::report::{Batch, Latency, round};
+use paxos_demo::lab::stop::Stop;
+use paxos_demo::lab::workload::{Control, Phase};
 
 use self::load::Outcome;
 use self::members::Members;

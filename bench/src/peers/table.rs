@@ -1,7 +1,7 @@
 //! Formats the comparison as a table.
 
 use comfy_table::Table;
-use paxos_demo::bench::table::table;
+use paxos_demo::lab::bench::table::table;
 
 use super::ratio::METRICS;
 use super::{PeerRun, PeersReport, System};
@@ -27,7 +27,7 @@ pub fn comparison(report: &PeersReport) -> Table {
 mod tests {
     use super::*;
     use crate::peers::ratio::{ratios, tests::run};
-    use paxos_demo::report::Host;
+    use paxos_demo::lab::report::Host;
 
     #[test]
     fn table_has_row_and_ratio_per_system() {

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::Path;
 
 use bytes::{Buf, Bytes, BytesMut};
-use paxos_demo::config::Durability;
+use electrode_replica::Durability;
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, HardState, Message, Snapshot};
 use raft::{GetEntriesContext, RaftState, Ready, Storage, StorageError};

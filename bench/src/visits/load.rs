@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use paxos_demo::bench::under_load::WARM_UP;
-use paxos_demo::measure::MachineCpu;
-use paxos_demo::report::{Latency, round};
-use paxos_demo::stop::Stop;
-use paxos_demo::workload::{Control, Phase, latencies};
+use paxos_demo::lab::bench::under_load::WARM_UP;
+use paxos_demo::lab::measure::MachineCpu;
+use paxos_demo::lab::report::{Latency, round};
+use paxos_demo::lab::stop::Stop;
+use paxos_demo::lab::workload::{Control, Phase, latencies};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 

@@ -28,12 +28,12 @@ impl Machine for Visits {
     }
 }
 
-pub(super) struct Rafts {
+pub(super) struct RaftGroup {
     members: Vec<Member<Visits>>,
     states: Vec<State<Visits>>,
 }
 
-impl Service for Rafts {
+impl Service for RaftGroup {
     async fn write(&self, page: String) -> Result<u64, String> {
         // Member 0 leads: it was the first to ask for votes.
         let written = self.members[0].client_write(Command(page.into())).await;
@@ -46,7 +46,7 @@ impl Service for Rafts {
 }
 
 /// Starts the members, and returns once the first leads.
-pub(super) fn start(spec: &Spec, runtime: &Runtime) -> Result<Rafts, VisitsError> {
+pub(super) fn start(spec: &Spec, runtime: &Runtime) -> Result<RaftGroup, VisitsError> {
     let fabric = match spec.system {
         System::OpenraftMemory => None,
         _ => Some(Arc::new(Fabric::new(FabricConfig { hosts: spec.members, ..FabricConfig::default() })?)),
@@ -55,7 +55,7 @@ pub(super) fn start(spec: &Spec, runtime: &Runtime) -> Result<Rafts, VisitsError
     group.map_err(|error| VisitsError::NotReady { system: spec.system, reason: error.to_string() })
 }
 
-async fn form_group(size: usize, fabric: Option<Arc<Fabric>>) -> Result<Rafts, Box<dyn Error>> {
+async fn form_group(size: usize, fabric: Option<Arc<Fabric>>) -> Result<RaftGroup, Box<dyn Error>> {
     let (config, local) = (Arc::new(config().validate()?), Arc::new(OnceLock::new()));
     let (mut members, mut states) = (Vec::new(), Vec::new());
     for id in 0..size {
@@ -75,7 +75,7 @@ async fn form_group(size: usize, fabric: Option<Arc<Fabric>>) -> Result<Rafts, B
     local.get_or_init(|| members.clone());
     members[0].initialize(BTreeSet::from_iter(0..size as u64)).await?;
     members[0].wait(Some(LEADER_TIMEOUT)).applied_index_at_least(Some(1), "the first member leads").await?;
-    let group = Rafts { members, states };
+    let group = RaftGroup { members, states };
     // As with Electrode's nodes, a write to a page that is not counted opens the connections.
     group.write("/".into()).await?;
     Ok(group)

@@ -1,8 +1,8 @@
 //! The results and ratios, as JSON and as a table.
 
 use comfy_table::Table;
-use paxos_demo::bench::table::table;
-use paxos_demo::report::{Host, Latency, Pairs, Repeat};
+use paxos_demo::lab::bench::table::table;
+use paxos_demo::lab::report::{Host, Latency, Pairs, Repeat};
 use serde::Serialize;
 
 use super::{System, WriteTarget};

@@ -4,14 +4,14 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bench::peers::{RunParams, System};
-use paxos_demo::bench::progress::Progress;
-use paxos_demo::bench::run;
+use electrode_replica::Durability;
+use electrode_replica::client::node_status::NodeStatus;
+use electrode_replica::core::status::RoleName;
 use paxos_demo::cli::BackendChoice;
-use paxos_demo::cluster::{Cluster, Spec};
-use paxos_demo::config::Durability;
-use paxos_demo::node::NodeStatus;
-use paxos_demo::status::RoleName;
-use paxos_demo::stop::Stop;
+use paxos_demo::lab::bench::progress::Progress;
+use paxos_demo::lab::bench::run;
+use paxos_demo::lab::cluster::{Cluster, Spec};
+use paxos_demo::lab::stop::Stop;
 
 pub const TIMEOUT: Duration = Duration::from_secs(90);
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bench::peers::System;
 use electrode::fabric::LinkFaults;
+use electrode_replica::Durability;
+use electrode_replica::client::node_status::NodeStatus;
 use electrode_testkit::require_root;
 use paxos_demo::cli::{BackendChoice, EXIT_USAGE};
-use paxos_demo::client::Client;
-use paxos_demo::config::Durability;
-use paxos_demo::node::NodeStatus;
+use paxos_demo::store::client::Client;
 use paxos_demo::workload::{self, Control, Load, Phase};
 
 use crate::harness::*;

@@ -4,7 +4,7 @@ use bench::peers::openraft::Openraft;
 use bench::peers::{RunParams, server};
 use electrode_testkit::require_root;
 use paxos_demo::cli::LinkArgs;
-use paxos_demo::stop::Stop;
+use paxos_demo::lab::stop::Stop;
 
 #[test]
 fn values_are_read_back_and_reach_every_member() {

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bench::peers::System;
 use electrode::fabric::LinkFaults;
+use electrode_replica::Durability;
 use electrode_testkit::{by_tier, require_root};
 use paxos_demo::cli::BackendChoice;
-use paxos_demo::cluster::Cluster;
-use paxos_demo::config::Durability;
-use paxos_demo::linearize::{BUDGET, check_keys};
+use paxos_demo::lab::cluster::Cluster;
+use paxos_demo::simulate::linearize::{BUDGET, check_keys};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::*;
@@ -34,7 +34,7 @@ fn write_survives_kill_between_ack_and_drain() {
     require_root!();
     let mut cluster = start(NODE, 3, BackendChoice::Ebpf, Durability::Process);
     let group = cluster.group().with_timeout(TIMEOUT);
-    let mut client = paxos_demo::client::Client::over(cluster.client_socket().unwrap(), group);
+    let mut client = paxos_demo::store::client::Client::over(cluster.client_socket().unwrap(), group);
     eventually(&mut cluster, |cluster| {
         client.put(b"key", b"old").unwrap();
         (statuses(cluster).iter().filter(|status| status.node.verdicts.contains_key("tx_ack")).count() >= 2)
@@ -59,12 +59,12 @@ fn stays_linearizable(backend: BackendChoice, durability: Durability) {
     let noise = LinkFaults { loss: 0.01, duplication: 0.01, delay: 0.01, ..LinkFaults::default() };
     faults.set_all(&noise).unwrap();
     let recorder = Recorder::start(&cluster, 0, 32, Duration::ZERO, 49);
-    let serve = |cluster: &mut Cluster| {
+    let await_responses = |cluster: &mut Cluster| {
         let until = recorder.answered() + responses;
         eventually(cluster, |_| (recorder.answered() >= until).then_some(()));
     };
     for round in 0..rounds {
-        serve(&mut cluster);
+        await_responses(&mut cluster);
         let leader = leader(&mut cluster);
         let members: Vec<usize> = (leader..leader + MEMBERS).map(|id| id % MEMBERS).collect();
         let (minority, majority) = members.split_at(2);
@@ -74,7 +74,7 @@ fn stays_linearizable(backend: BackendChoice, durability: Durability) {
                 let others = if round % 5 == 0 { &[] } else { majority };
                 others.iter().chain(minority).for_each(|id| cluster.kill(*id).unwrap());
                 others.iter().for_each(|id| cluster.restart(*id).unwrap());
-                serve(&mut cluster);
+                await_responses(&mut cluster);
                 minority.iter().for_each(|id| cluster.restart(*id).unwrap());
             }
             2 | 3 => {
@@ -85,12 +85,12 @@ fn stays_linearizable(backend: BackendChoice, durability: Durability) {
                         faults.cut(inside, outside).unwrap();
                     }
                 }
-                serve(&mut cluster);
+                await_responses(&mut cluster);
                 faults.set_all(&noise).unwrap();
             }
             _ => {
                 minority.iter().for_each(|id| signal(&cluster, *id, Signal::STOP));
-                serve(&mut cluster);
+                await_responses(&mut cluster);
                 minority.iter().for_each(|id| signal(&cluster, *id, Signal::CONT));
             }
         }

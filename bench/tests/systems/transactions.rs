@@ -3,7 +3,7 @@
 use bench::transactions::{Spec, System, Workload, measure};
 use clap::ValueEnum;
 use electrode_testkit::{by_tier, require_root};
-use paxos_demo::stop::Stop;
+use paxos_demo::lab::stop::Stop;
 
 /// Uses few rows, so that transactions conflict often.
 fn contended(system: System, workload: Workload) -> Spec {

@@ -3,22 +3,26 @@
 use bench::visits::{Spec, System, WriteTarget, measure};
 use clap::ValueEnum;
 use electrode_testkit::require_root;
-use paxos_demo::stop::Stop;
+use paxos_demo::lab::stop::Stop;
 
 #[test]
 fn every_system_counts_visits_exactly_once() {
     require_root!();
     for system in System::value_variants() {
-        for at in [WriteTarget::Leader, WriteTarget::Follower] {
-            if system.unavailable_reason(at).is_some() {
+        for target in [WriteTarget::Leader, WriteTarget::Follower] {
+            if system.unavailable_reason(target).is_some() {
                 continue;
             }
-            let spec = Spec { system: *system, members: 3, writers: 4, at, seconds: 0.2, repeat: 0 };
+            let spec = Spec { system: *system, members: 3, writers: 4, at: target, seconds: 0.2, repeat: 0 };
             let measured =
                 measure(&spec, &Stop::default()).unwrap_or_else(|error| panic!("{system:?}: {error}"));
-            assert_eq!(measured.history.problems, Vec::<String>::new(), "{system:?} {at:?}");
+            assert_eq!(measured.history.problems, Vec::<String>::new(), "{system:?} {target:?}");
             assert_eq!(measured.run.errors, 0);
-            assert!(measured.history.len() > 50, "{system:?} {at:?}: {} answers", measured.history.len());
+            assert!(
+                measured.history.len() > 50,
+                "{system:?} {target:?}: {} responses",
+                measured.history.len()
+            );
         }
     }
 }

@@ -114,7 +114,7 @@ struct elec_round {
 	__u64 op; /* last op of the round */
 	__u64 view;
 	__u64 round_tag;
-	__u32 voters; /* who may vote */
+	__u32 voters; /* mask of the peers whose acks count */
 	__u32 threshold; /* how many votes complete the round */
 	__u32 missed; /* peers whose clone failed, set by the broadcast program (L7) */
 	__u32 pad[5];
@@ -191,7 +191,7 @@ enum elec_verdict {
 	ELEC_CLONE_SENT,
 	ELEC_CLONE_FAILED, /* L7 */
 	ELEC_CLONE_UNRESOLVED, /* L7: no next hop for this peer */
-	ELEC_RANG, /* doorbell rung */
+	ELEC_RANG, /* a doorbell woke user space */
 	ELEC_PASS_HARDWARE_ADDRESS, /* our IP address, but not our MAC address */
 	ELEC_TX_ANSWER, /* L14: a query was served from the read cache */
 	ELEC_DROP_ANSWER_FAILED, /* L14: the response could not be built; the client will retry */

@@ -55,7 +55,7 @@ impl Group {
         Ok(group)
     }
 
-    /// A socket stays in the namespace in which it is opened, and so do the programs of its endpoint.
+    /// Opens member `i` in its host's network namespace, where its socket and programs then stay.
     fn open(&mut self, i: usize, hard_state: HardState) -> Result<Replica> {
         let config = EndpointConfig::new(self.members.clone(), ReplicaId(i as u8));
         self.seed += 1;

@@ -9,7 +9,7 @@ use crate::net::Direction;
 const XDP_FLAGS_SKB_MODE: u32 = 1 << 1;
 const XDP_FLAGS_DRV_MODE: u32 = 1 << 2;
 
-/// In front of all others (BPF_F_BEFORE without a reference).
+/// Without a relative program, this flag attaches before all other programs.
 const BPF_F_BEFORE: u32 = 1 << 3;
 
 /// An attached program. Dropping the link detaches it.

@@ -186,7 +186,7 @@ mod tests {
     fn a_prepare_matches_the_documented_format() {
         let (mut header, mut out) = (message(), Vec::new());
         (header.view, header.first, header.last) = (4.into(), 10.into(), 12.into());
-        Plant::FixedSalt.during(|| {
+        Plant::FixedSalt.with_active(|| {
             let mut sender = cipher();
             (0..2).for_each(|_| sender.encrypt_prepare(&mut header, b"hello", &mut out));
         });
@@ -222,7 +222,7 @@ mod tests {
     /// Each new cipher is a process that restarts from the same files.
     #[test]
     fn e1_nonces_are_unique_across_restarts_and_exhausted_counters() {
-        Plant::FixedSalt.breaks(|| {
+        Plant::FixedSalt.assert_violates(|| {
             let (mut seen, receiver) = (HashSet::new(), cipher());
             (0..1000).all(|_| {
                 let mut sender = cipher();

@@ -21,16 +21,16 @@ impl Plant {
         ACTIVE.get() == Some(self)
     }
 
-    pub fn during<T>(self, run: impl FnOnce() -> T) -> T {
+    pub fn with_active<T>(self, run: impl FnOnce() -> T) -> T {
         ACTIVE.set(Some(self));
         let result = run();
         ACTIVE.set(None);
         result
     }
 
-    /// Asserts that `holds` is true without this bug, and false with it.
-    pub fn breaks(self, holds: impl Fn() -> bool) {
-        assert!(holds(), "the rule is violated");
-        assert!(!self.during(holds), "{self:?} was not detected");
+    /// Asserts that the invariant holds without this bug, and is violated with it.
+    pub fn assert_violates(self, invariant: impl Fn() -> bool) {
+        assert!(invariant(), "the rule is violated");
+        assert!(!self.with_active(invariant), "{self:?} was not detected");
     }
 }

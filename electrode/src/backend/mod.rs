@@ -43,7 +43,7 @@ pub struct Opening {
     /// Whether more than the tail has changed, so that the configuration and rounds must be reset.
     pub fresh: bool,
     /// The leader's progress so far.
-    pub progress: LeaderProgress,
+    pub heard: LeaderProgress,
 }
 
 /// The highest numbers received from a view's leader. Only a packet that exceeds them counts as a heartbeat (U9).
@@ -122,7 +122,7 @@ pub struct Reattached {
 /// The slots of the kernel read cache (L14).
 pub trait CacheTable {
     /// Returns the number of slots, a power of two.
-    fn slots(&self) -> u32;
+    fn places(&self) -> u32;
 
     /// Returns the seed for hashing queries and client addresses.
     fn seed(&self) -> u64;
@@ -140,7 +140,7 @@ pub trait CacheTable {
     fn allow_until(&mut self, ns: u64);
 
     /// Returns whether any slot had a hit since the last call.
-    fn take_hit(&mut self) -> bool;
+    fn take_answered(&mut self) -> bool;
 
     /// Adds a client to the allowlist, or refreshes its entry.
     fn admit(&mut self, client: ClientHash);
@@ -148,7 +148,7 @@ pub trait CacheTable {
 
 /// The interface between an endpoint and its kernel offloads.
 pub trait FastPath: Send {
-    /// Returns whether the kernel appends while the gate is in `Follow`. If not, freezing is free.
+    /// Returns whether the kernel appends while the gate is in `Follow`. If not, freezing costs nothing.
     fn appends(&self) -> bool;
 
     /// Pins the kernel log, if there is one, so that it outlives this process.
@@ -196,14 +196,14 @@ pub trait FastPath: Send {
     fn last_leader_ns(&self) -> u64;
 
     /// Returns the leader's progress as seen by the kernel in `epoch` (U9).
-    fn leader_progress(&self, epoch: Epoch) -> LeaderProgress;
+    fn heard(&self, epoch: Epoch) -> LeaderProgress;
 
     /// Resets the Commit sequence number to `count`, because the leader has restarted (U9).
-    fn reset_commit_seq(&mut self, epoch: Epoch, count: u64);
+    fn restart_count(&mut self, epoch: Epoch, count: u64);
 
     /// Returns the `CLOCK_MONOTONIC` time after which a previous incarnation's programs cannot acknowledge,
     /// if they were attached in the same way (D4).
-    fn orphan_expiry_ns(&self) -> u64 {
+    fn earlier_life_ends_ns(&self) -> u64 {
         0
     }
 
@@ -217,13 +217,13 @@ pub trait FastPath: Send {
     fn move_member(&mut self, _member: ReplicaId, _to: SocketAddr) {}
 
     /// Returns the destination of broadcast templates, or `None` if only unicast is available.
-    fn template_addr(&self) -> Option<SocketAddr>;
+    fn carrier(&self) -> Option<SocketAddr>;
 
     /// Returns the subset of `targets` that a broadcast template currently reaches.
     fn reached(&self, targets: ReplicaSet) -> ReplicaSet;
 
     /// Returns how many broadcast templates reached the egress program, or `None` if there is no such program.
-    fn templates_seen(&self) -> Option<u64>;
+    fn carriers_met(&self) -> Option<u64>;
 
     /// Returns the interface of the egress program, if there is one.
     fn egress_ifindex(&self) -> Option<u32> {
@@ -243,22 +243,28 @@ pub trait FastPath: Send {
     fn bell(&self) -> Option<BorrowedFd<'_>>;
 
     /// Returns the programs' run count and run time in nanoseconds, or zeros if the kernel does not count them.
-    fn run_stats(&self) -> (u64, u64) {
+    fn time_of_programs(&self) -> (u64, u64) {
         (0, 0)
     }
 
     /// Reattaches the programs if they are no longer on the interface that has the endpoint's address.
-    fn reattach(&mut self, _find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
+    fn attach_again(&mut self, _find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
         None
     }
 
     /// Returns whether frames of other VLANs could be accepted, because the NIC strips their tags before XDP runs.
-    fn accepts_foreign_vlans(&self) -> bool {
+    fn mistakes_vlans(&self) -> bool {
         false
     }
 
+    /// Never called. Kept for implementations written against earlier releases.
+    #[cfg(feature = "simulation")]
+    fn leave_xdp(&mut self, _find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
+        None
+    }
+
     /// Returns the kernel read cache, if it is enabled (L14).
-    fn read_cache(&mut self) -> Option<&mut dyn CacheTable> {
+    fn answering(&mut self) -> Option<&mut dyn CacheTable> {
         None
     }
 

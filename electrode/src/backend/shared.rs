@@ -174,7 +174,7 @@ pub(crate) fn open(memory: &impl Memory, frozen: GateWord, opening: &Opening) {
     memory.word(WordId::Commit).store(0, Relaxed);
     memory.word(WordId::Durable).store(0, Relaxed);
     // Tagged with the new epoch, so that a stalled program of an older epoch cannot overwrite them.
-    let LeaderProgress { op, count } = opening.progress;
+    let LeaderProgress { op, count } = opening.heard;
     memory.word(WordId::LeaderOp).store(words::tagged(epoch, op), Relaxed);
     memory.word(WordId::LeaderSeq).store(words::tagged(epoch, OpNumber(count)), Relaxed);
     if opening.fresh {

@@ -73,11 +73,11 @@ impl FastPath for Udp {
         0
     }
 
-    fn leader_progress(&self, _: Epoch) -> LeaderProgress {
+    fn heard(&self, _: Epoch) -> LeaderProgress {
         LeaderProgress::default()
     }
 
-    fn reset_commit_seq(&mut self, _: Epoch, _: u64) {}
+    fn restart_count(&mut self, _: Epoch, _: u64) {}
 
     fn expect_incarnation(&mut self, _: ReplicaId, _: u32) {}
 
@@ -85,7 +85,7 @@ impl FastPath for Udp {
         Ok(())
     }
 
-    fn template_addr(&self) -> Option<SocketAddr> {
+    fn carrier(&self) -> Option<SocketAddr> {
         self.multicast
     }
 
@@ -93,7 +93,7 @@ impl FastPath for Udp {
         if self.multicast.is_some() { targets } else { ReplicaSet::EMPTY }
     }
 
-    fn templates_seen(&self) -> Option<u64> {
+    fn carriers_met(&self) -> Option<u64> {
         None
     }
 

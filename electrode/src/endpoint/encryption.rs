@@ -13,7 +13,7 @@ use crate::auth::planted_bug::Plant;
 use crate::auth::{Cipher, Keys};
 use crate::config::EndpointConfig;
 
-/// A full table is cleared, which can cost each client a retry.
+/// The capacity of `client_slots`. A full table is cleared, which can cost each client a retry.
 const CLIENTS_MAX: usize = 1 << 16;
 
 /// The ciphers of the keys that encrypt, by key slot.
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn e2_replaced_key_is_kept_until_drain() {
-        Plant::ForgetKey.breaks(|| {
+        Plant::ForgetKey.assert_violates(|| {
             let (mut header, mut logged) = (message(), Vec::new());
             Cipher::new(&key(2)).encrypt_prepare(&mut header, b"acknowledged", &mut logged);
             let mut follower = Encryption::new(&config(Keys::new(key(2))));
@@ -194,7 +194,7 @@ mod tests {
     #[test]
     fn e3_reply_uses_key_of_request() {
         for [sends, accepts] in [[1, 2], [2, 1], [2, 3], [3, 2]] {
-            Plant::ReplyWithOwnKey.breaks(|| {
+            Plant::ReplyWithOwnKey.assert_violates(|| {
                 let mut member = Encryption::new(&config(Keys::new(key(sends)).with(key(accepts)).unwrap()));
                 member.for_client(address(9)).is_some()
                     && [sends, accepts].into_iter().all(|id| {

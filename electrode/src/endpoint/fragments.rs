@@ -71,7 +71,7 @@ mod tests {
         assert_eq!(push(fragment(3, 5, 2), b"de"), Some(b"abcde".to_vec()));
         assert_eq!(push(fragment(3, 5, 3), b"de"), None, "the first one is missing");
         assert_eq!(push(fragment(0, 5, 4), b"fgh"), None);
-        assert_eq!(push(fragment(3, 5, 7), b"xy"), None, "of another datagram");
+        assert_eq!(push(fragment(3, 5, 7), b"xy"), None, "the fragment belongs to another datagram");
         assert_eq!(push(fragment(0, 5, 8), b"ijk"), None);
         assert_eq!(push(fragment(3, 5, 9), b"lm"), Some(b"ijklm".to_vec()));
         assert_eq!(push(fragment(5, 5, 10), b""), None, "no reassembly is in progress");

@@ -161,7 +161,7 @@ impl Endpoint {
             leader: self.gate.leader,
             tail: self.last_op(),
             fresh,
-            progress: self.receiver.leader_progress(),
+            heard: self.receiver.leader_progress(),
         })?;
         self.publish_durable();
         Ok(())

@@ -328,7 +328,7 @@ mod tests {
         let mut leader = Leader::new(Epoch(1));
         (1..=2).for_each(|op| leader.begin(round(op, 1, true)));
         leader.on_ack(ReplicaId(1), &ack(2, 2, 1));
-        assert_eq!(completed(&mut leader), [2], "an ack of round 2 says nothing about round 1");
+        assert_eq!(completed(&mut leader), [2], "an ack of round 2 does not cover round 1");
         leader.on_ack(ReplicaId(1), &ack(1, 7, 1));
         assert!(completed(&mut leader).is_empty(), "another tag is another round");
         leader.on_ack(ReplicaId(3), &ack(1, 1, 3));

@@ -127,8 +127,8 @@ pub enum Event<'a> {
         incarnation: u32,
         /// Whether this member's message is neither replayed nor overtaken by a newer one (U9). It can be
         /// from the expected incarnation or from a later, unknown one. In the latter case it does not prove
-        /// that the sender is alive. Without a `sender`, it is true only for a member that a group which
-        /// [may grow](EndpointConfig::may_grow) does not list yet.
+        /// that the sender is alive. If `sender` is `None`, this can be true only for a new member that is
+        /// not listed yet ([`EndpointConfig::may_grow`]).
         fresh: bool,
         /// The message.
         payload: &'a [u8],
@@ -225,7 +225,7 @@ pub struct Endpoint {
     encryption: Encryption,
     /// Counted across polls, because an unbatched socket needs many polls for one burst.
     events_since_wait: usize,
-    /// When the gate lease expires of any clsact filters that a previous incarnation left (D4).
+    /// The time at which clsact filters left by a previous incarnation stop acknowledging (D4).
     orphaned_filters_expiry_ns: u64,
     stats: Stats,
 }
@@ -367,7 +367,7 @@ impl Endpoint {
     /// A member that lost its log must not start recovery before then. The caller must ensure that the
     /// previous process has exited.
     pub fn previous_incarnation_expiry_ns(&self) -> u64 {
-        self.path.orphan_expiry_ns().max(self.orphaned_filters_expiry_ns)
+        self.path.earlier_life_ends_ns().max(self.orphaned_filters_expiry_ns)
     }
 
     /// Returns the number of rounds that await a quorum. Opening the gate discards them.
@@ -411,7 +411,7 @@ impl Endpoint {
         stats.socket = self.socket.stats();
         stats.dropped_early = self.receiver.follower().dropped;
         stats.kernel = self.path.verdicts()?;
-        (stats.program_runs, stats.program_ns) = self.path.run_stats();
+        (stats.program_runs, stats.program_ns) = self.path.time_of_programs();
         Ok(stats)
     }
 

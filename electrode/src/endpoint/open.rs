@@ -20,7 +20,7 @@ use crate::config::{Backend, EndpointConfig, UdpSend};
 use crate::error::{Error, Result};
 #[cfg(ebpf)]
 use crate::net::Netlink;
-use crate::net::socket::{BatchSocket, Calls};
+use crate::net::socket::{BatchSocket, SyscallMode};
 use crate::net::{Interface, has_gro, interfaces_with_address};
 use crate::stats::Stats;
 use crate::sys::Poller;
@@ -81,8 +81,8 @@ impl Endpoint {
         config.validate()?;
         let addr = config.addr();
         let calls = match config.backend {
-            Backend::Udp(UdpSend::Sendto) => Calls::Single,
-            _ => Calls::Batched,
+            Backend::Udp(UdpSend::Sendto) => SyscallMode::Single,
+            _ => SyscallMode::Batched,
         };
         let mut socket = bind(addr, calls)?;
         let interface = find(&config)?;
@@ -163,8 +163,8 @@ impl Endpoint {
         }
     }
 
-    /// Opens a simulated endpoint with its gate frozen. [`Endpoint::poller`] returns at once, so the
-    /// simulator arms, advances the time and disarms instead.
+    /// Opens a simulated endpoint with its gate frozen. [`Endpoint::wait`] returns at once, so the simulator
+    /// arms the doorbells, advances the time and disarms them instead.
     #[cfg(feature = "simulation")]
     #[doc(hidden)]
     pub fn open_simulated(
@@ -192,7 +192,7 @@ impl Endpoint {
 }
 
 /// Binds a socket. Retries while an IPv6 address is tentative, during duplicate address detection.
-fn bind(addr: SocketAddr, calls: Calls) -> Result<BatchSocket> {
+fn bind(addr: SocketAddr, calls: SyscallMode) -> Result<BatchSocket> {
     const TENTATIVE: Duration = Duration::from_secs(3);
     let start = Instant::now();
     loop {
@@ -376,7 +376,8 @@ fn join_group(config: &EndpointConfig, interface: &Interface, unicast: &BatchSoc
         // The group address is link-local, so it needs a scope ID.
         v6.set_scope_id(interface.index);
     }
-    let group = BatchSocket::bind(addr, Calls::Batched).map_err(|source| Error::Bind { addr, source })?;
+    let group =
+        BatchSocket::bind(addr, SyscallMode::Batched).map_err(|source| Error::Bind { addr, source })?;
     let joined = match (addr.ip(), own.ip()) {
         (IpAddr::V4(group_ip), IpAddr::V4(own)) => group.socket().join_multicast_v4(&group_ip, &own),
         (IpAddr::V6(group_ip), _) => group.socket().join_multicast_v6(&group_ip, interface.index),

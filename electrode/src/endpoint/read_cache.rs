@@ -68,7 +68,7 @@ impl Endpoint {
     /// Returns the kernel read cache, or `None` if it is unavailable or disabled
     /// ([`crate::config::EndpointConfig::answers`]), or while a key encrypts.
     pub fn read_cache(&mut self) -> Option<ReadCache<'_>> {
-        let kernel = self.path.read_cache().filter(|_| !self.encryption.is_on())?;
+        let kernel = self.path.answering().filter(|_| !self.encryption.is_on())?;
         Some(ReadCache { index: &mut self.read_cache, kernel })
     }
 
@@ -96,7 +96,7 @@ impl ReadCache<'_> {
 
     /// Returns whether the cache had a hit since the last call.
     pub fn take_hit(&mut self) -> bool {
-        self.kernel.take_hit()
+        self.kernel.take_answered()
     }
 
     /// Returns the number of cached responses.
@@ -122,8 +122,8 @@ impl ReadCache<'_> {
     pub fn insert(&mut self, request: &[u8], response: &[u8], validity: Validity) -> bool {
         let Some(query) = Query::of_any(request) else { return false };
         let Some(encoded) = CacheEntry::new(self.kernel.seed(), &query, response) else { return false };
-        self.index.allocate(self.kernel.slots());
-        let candidates = slots(encoded.hash, self.kernel.slots());
+        self.index.allocate(self.kernel.places());
+        let candidates = slots(encoded.hash, self.kernel.places());
         let has_query = |slot: &u32| {
             let entry = &self.index.entries[*slot as usize];
             entry.as_ref().is_some_and(|entry| Query::of_any(&entry.request).as_ref() == Some(&query))
@@ -184,7 +184,7 @@ impl ReadCache<'_> {
         if self.is_empty() {
             return;
         }
-        for slot in 0..self.kernel.slots() {
+        for slot in 0..self.kernel.places() {
             if self.index.take(slot).is_some() {
                 self.kernel.clear(slot);
             }

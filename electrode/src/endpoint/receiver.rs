@@ -385,7 +385,7 @@ impl Endpoint {
         } else {
             rules::admit_leader(self.gate.leader(), members, expected, header, from)?;
             self.receiver.follower.commit = self.receiver.follower.commit.max(header.commit());
-            self.receiver.replay.merge(self.path.leader_progress(self.gate.epoch()));
+            self.receiver.replay.merge(self.path.heard(self.gate.epoch()));
             if self.receiver.replay.is_new_from_leader(header) {
                 self.receiver.last_leader_ns = self.clock.now_ns();
             }
@@ -456,16 +456,16 @@ impl Endpoint {
 
     /// Makes acknowledged ops survive a crash of this process.
     ///
-    /// Creates the directory `log` on a BPF file system and pins the kernel log there ([`crate::kept`]). Ops
-    /// that user space logs are acknowledged once the caller has persisted them ([`Event::Keep`]). The caller
-    /// must also persist its log before each opening of the gate.
+    /// Creates the directory `log` on a BPF file system and pins the kernel log there
+    /// ([`crate::pinned_log`]). Ops that user space logs are acknowledged once the caller has persisted them
+    /// ([`Event::Keep`]). The caller must also persist its log before each opening of the gate.
     ///
     /// # Errors
     ///
     /// [`Error::Role`] if the gate has ever been opened. Also fails if the log cannot be pinned in `log`.
     pub fn pin_log(&mut self, log: &Path) -> Result<()> {
         if self.gate.epoch() != Epoch(0) {
-            return Err(self.gate.role_error("keeping the log", "be new"));
+            return Err(self.gate.role_error("pinning the log", "be new"));
         }
         if self.path.appends() {
             self.path.pin_log(log)?;
@@ -488,7 +488,7 @@ impl Endpoint {
             let is_leader = peer == self.gate.leader();
             self.receiver.replay.set_incarnation(peer, incarnation, is_leader);
             if is_leader && self.gate.state() == GateState::Follow {
-                self.path.reset_commit_seq(self.gate.epoch(), self.receiver.replay.leader().count);
+                self.path.restart_count(self.gate.epoch(), self.receiver.replay.leader().count);
             }
         }
     }
@@ -547,6 +547,6 @@ impl Endpoint {
     pub(super) fn save_kernel_progress(&mut self) {
         self.receiver.follower.commit =
             self.receiver.follower.commit.max(self.path.commit_seen(self.gate.epoch()));
-        self.receiver.replay.merge(self.path.leader_progress(self.gate.epoch()));
+        self.receiver.replay.merge(self.path.heard(self.gate.epoch()));
     }
 }

@@ -354,7 +354,7 @@ impl Endpoint {
             return None;
         }
         let reached = self.path.reached(targets).difference(self.sender.refusals.members());
-        let to = self.path.template_addr()?;
+        let to = self.path.carrier()?;
         (reached.len() > 1 && self.sender.templates.may_send()).then_some((to, reached))
     }
 
@@ -412,7 +412,7 @@ impl Endpoint {
             self.socket.flush().map_err(Error::io("sendmmsg"))?;
             self.sender.refusals.on_flush(&self.config.members, self.socket.refused());
             self.collect_missed();
-            if let Some(seen) = self.path.templates_seen() {
+            if let Some(seen) = self.path.carriers_met() {
                 self.stats.carriers_lost += self.sender.templates.on_flush(seen);
             }
         }

@@ -44,7 +44,7 @@ impl Endpoint {
     }
 
     /// Makes [`Endpoint::wait`] also return when `fd` is readable. Keep `fd` open as long as the endpoint,
-    /// and drain it after waking, because `poller` does not sleep while it is readable.
+    /// and drain it after waking, because `wait` does not sleep while it is readable.
     ///
     /// # Errors
     ///

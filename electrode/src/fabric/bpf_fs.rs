@@ -9,8 +9,8 @@ use crate::sys::checked;
 /// From `enum fsconfig_command`.
 const FSCONFIG_CMD_CREATE: libc::c_uint = 6;
 
-/// A temporary BPF file system for [pinned logs](crate::kept). Child processes inherit it, and it disappears
-/// with the last process that has it open.
+/// A temporary BPF file system for [pinned logs](crate::pinned_log). Child processes inherit it, and it
+/// disappears with the last process that has it open.
 #[derive(Debug)]
 pub struct BpfFs(OwnedFd);
 

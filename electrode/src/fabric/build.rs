@@ -12,7 +12,7 @@ use super::{
     host_is_ready, port_name,
 };
 
-/// These send bridged packets through iptables, which slows them down and drops some.
+/// The sysctls that send bridged packets through iptables, which slows them down and drops some.
 const BRIDGE_NETFILTER: [&str; 3] = [
     "net/bridge/bridge-nf-call-iptables",
     "net/bridge/bridge-nf-call-ip6tables",

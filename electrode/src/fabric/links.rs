@@ -163,7 +163,7 @@ fn run(ports: &[Port], profile: LinkProfile, stop: &AtomicBool) {
     }
 }
 
-/// Keeps the calling thread punctual next to busy-polling processes, as far as it is permitted to.
+/// Raises this thread's priority, if permitted, so that busy-polling processes do not delay it.
 fn prioritize_thread() {
     // SAFETY: all zeros are a valid `sched_param`, which outlives its call. The calls affect only this thread.
     unsafe {

@@ -285,7 +285,7 @@ fn port_name(i: usize) -> String {
 fn host_addr(family: Family, i: usize) -> (IpAddr, u8) {
     let number = i as u16 + 1;
     match family {
-        // `build::validate` keeps it within the last byte.
+        // `build::validate` ensures that the host number fits in a byte.
         Family::V4 => (Ipv4Addr::new(10, 76, 0, number as u8).into(), 24),
         Family::V6 => (Ipv6Addr::new(0xfd76, 0, 0, 0, 0, 0, 0, number).into(), 64),
     }

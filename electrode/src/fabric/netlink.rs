@@ -205,7 +205,7 @@ impl Netlink {
         Ok(flags.reduce(|a, b| a | b).is_some_and(|flags| !flags.contains(AddressHeaderFlags::Tentative)))
     }
 
-    /// Forgets what an interface learned about its neighbours; permanent entries stay.
+    /// Removes an interface's dynamic neighbour entries.
     pub fn flush_neighbours(&self, index: u32, family: AddressFamily) -> Result<(), FabricError> {
         let action = format!("flush neighbours of link {index}");
         for message in self.query(Message::GetNeighbour(Default::default()), NLM_F_DUMP, &action)? {

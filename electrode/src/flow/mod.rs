@@ -12,7 +12,8 @@
 //! - A retransmission keeps its number, so it gives no RTT sample (Karn's algorithm, RFC 6298).
 //! - The caller chooses the smallest window, which is also the initial one. A loss with no more than that in flight is not
 //!   taken for congestion.
-//! - Three timeouts in a row mean that the peer was away. The window then starts afresh, as on a new path (section 9.4 of RFC 9000).
+//! - Three timeouts in a row mean that the peer was unreachable. The window is then reset, as on a new path
+//!   (section 9.4 of RFC 9000).
 //! - Packets are not paced.
 //!
 //! # Examples
@@ -65,7 +66,8 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The window and the timeout start at their lower bounds. After a loss, the window grows by `datagram_bytes` per round trip.
+    /// Creates the limits. The window and the timeout start at their lower bounds. After a loss, the window
+    /// grows by `datagram_bytes` per round trip.
     /// Each lower bound is raised to 1 and each upper bound to its lower bound, if necessary.
     pub fn new(
         datagram_bytes: u64,

@@ -152,7 +152,7 @@ impl Requester {
         self.transmit(now, end)
     }
 
-    /// Makes an open request neither in flight nor lost.
+    /// Removes an open request from `in_flight` and `lost`.
     fn withdraw(&mut self, end: u64) {
         let request = &self.open[&end];
         self.bytes -= self.in_flight.remove(&request.number).map_or(0, |_| request.bytes);
@@ -170,15 +170,15 @@ impl Requester {
         }
     }
 
-    /// The peer has reported that it is still preparing its response. This restarts the timer without backoff, and the oldest
-    /// request gives no RTT sample.
+    /// Records that the peer is still preparing its response. This restarts the timer without backoff, and
+    /// the oldest request gives no RTT sample.
     pub fn on_keepalive(&mut self, now: u64) {
         self.open.values_mut().take(1).for_each(|oldest| oldest.is_ambiguous = true);
         (self.timer_start, self.timeouts) = (now, 0);
     }
 
-    /// For cumulative acks: the caller has sent a probe, whose ack may cover earlier requests whose own acks were lost. The time before the
-    /// probe then does not count as their round trip.
+    /// Records that the caller has sent a probe. Its cumulative ack may cover earlier requests whose own acks
+    /// were lost, so the time before the probe does not count towards their RTT samples.
     pub fn on_ack_elicited(&mut self, now: u64) {
         self.ack_elicited_at = now;
     }

@@ -22,7 +22,7 @@ struct Packet {
 ///
 /// Packet numbers must increase and may skip values, so the last op of a batch can serve as its number. The caller keeps the packets
 /// and runs the timer: after [`Self::timeout_ns`] without progress, it calls [`Self::on_timeout`] and sends a probe. The oldest and
-/// the newest unacknowledged packet make a good one, because they draw an ack or a gap report.
+/// the newest unacknowledged packet make a good probe, because they elicit an ack or a gap report.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Sender {
@@ -110,7 +110,7 @@ impl Sender {
         self.window.on_sent(self.bytes);
     }
 
-    /// The peer has all packets up to `number`. Call it only if that is progress.
+    /// Records a cumulative ack of all packets up to `number`. Call this only if the ack covers new packets.
     pub fn on_ack(&mut self, now: u64, number: u64) {
         let mut newest = None;
         while self.packets.front().is_some_and(|packet| packet.number <= number)
@@ -129,7 +129,8 @@ impl Sender {
         }
     }
 
-    /// The peer lacks these packets and has a later one. They are lost, unless a retransmission may still be on its way.
+    /// Records that the peer lacks these packets and has a later one. Marks them as lost, unless a
+    /// retransmission may still be in flight.
     pub fn on_gap(&mut self, now: u64, numbers: RangeInclusive<u64>) {
         for index in self.indexes(numbers) {
             let Packet { sent_at, is_resent, .. } = self.packets[index];
@@ -140,8 +141,9 @@ impl Sender {
         }
     }
 
-    /// The peer waits for these packets, which may only be queued on the way. After a round trip without progress, retransmissions
-    /// among them are sent again, and so are the first and the last, which draw a gap report if more are lost.
+    /// Records that the peer is waiting for these packets, which may only be delayed. After a round trip
+    /// without progress, the first and the last are retransmitted to elicit a gap report. So are any that
+    /// were retransmitted before.
     pub fn on_missing(&mut self, now: u64, numbers: RangeInclusive<u64>) {
         let indexes = self.indexes(numbers);
         for index in indexes.clone() {
@@ -186,7 +188,7 @@ impl Sender {
         self.lost.pop_first()
     }
 
-    /// The timer has expired. This declares nothing lost, because the peer may only be slow.
+    /// Records a timeout. This declares nothing lost, because the peer may only be slow.
     pub fn on_timeout(&mut self, now: u64) {
         (self.timeouts, self.doublings) = (self.timeouts.saturating_add(1), self.doublings.saturating_add(1));
         // For a first estimate, an upper bound is better than none.

@@ -148,8 +148,8 @@ fn the_estimator_follows_the_rfc() {
     assert!(rtt.timeout_ns() > Some(290 * MS));
 }
 
-/// A sender at 3 ms with a window of 80 packets, which are in flight from number 71 on.
-fn warm() -> Sender {
+/// Returns a sender at time 3 ms, with a full window: packets 71 to 150 are in flight.
+fn warm_sender() -> Sender {
     let (mut sender, mut sent) = (Sender::new(limits()), 0);
     for now in [0, MS, 2 * MS, 3 * MS] {
         sender.on_ack(now, sent);
@@ -164,7 +164,7 @@ fn warm() -> Sender {
 
 #[test]
 fn the_losses_of_one_round_trip_halve_the_window_once() {
-    let mut sender = warm();
+    let mut sender = warm_sender();
     sender.on_gap(4 * MS, 71..=72);
     sender.on_gap(4 * MS, 80..=140);
     assert_eq!(sender.window_bytes(), 40_000);
@@ -177,7 +177,7 @@ fn the_losses_of_one_round_trip_halve_the_window_once() {
 
 #[test]
 fn a_round_trip_that_outgrows_the_timeout_is_learned() {
-    let mut sender = warm();
+    let mut sender = warm_sender();
     [8, 18].into_iter().for_each(|ms| sender.on_timeout(ms * MS));
     sender.on_ack(21 * MS, 150);
     assert_eq!(
@@ -192,7 +192,7 @@ fn a_round_trip_that_outgrows_the_timeout_is_learned() {
 
 #[test]
 fn a_growing_queue_is_not_taken_for_loss() {
-    let mut sender = warm();
+    let mut sender = warm_sender();
     sender.on_missing(10 * MS, 71..=150);
     assert_eq!(std::iter::from_fn(|| sender.next_retransmission(10 * MS)).collect::<Vec<_>>(), [71, 150]);
     assert_eq!(sender.window_bytes(), 80_000);

@@ -32,7 +32,7 @@ pub(super) enum Pc {
     ClearBusy,
     LoadOpBell,
     RingOpBell {
-        bell: u64,
+        threshold: u64,
         verdict: Verdict,
     },
 }
@@ -99,7 +99,7 @@ impl Run {
             // F8: the leader has resent an op that is not yet durable. Wake user space regardless of the doorbell's threshold.
             Pc::LoadWakeBell => match kernel.control.ring_at_op {
                 0 => Err(Verdict::DropNotDurable),
-                bell => Pc::RingOpBell { bell, verdict: Verdict::DropNotDurable }.next(),
+                threshold => Pc::RingOpBell { threshold, verdict: Verdict::DropNotDurable }.next(),
             },
             Pc::ReloadGate => {
                 let open = rules::still_open(self.gate, kernel.gate()) || kernel.plants.duplicate_unchecked;
@@ -164,14 +164,14 @@ impl Run {
                 let ack_later = ack_later || kernel.params.log_only;
                 let verdict = if ack_later { Verdict::DropLogged } else { Verdict::TxAck };
                 match kernel.control.ring_at_op {
-                    bell if ingress::armed(bell, self.header().last()) => {
-                        Pc::RingOpBell { bell, verdict }.next()
+                    threshold if ingress::armed(threshold, self.header().last()) => {
+                        Pc::RingOpBell { threshold, verdict }.next()
                     }
                     _ => Err(verdict),
                 }
             }
-            Pc::RingOpBell { bell, verdict } => {
-                let taken = cas(&mut kernel.control.ring_at_op, bell, 0).is_ok();
+            Pc::RingOpBell { threshold, verdict } => {
+                let taken = cas(&mut kernel.control.ring_at_op, threshold, 0).is_ok();
                 self.ring(kernel, taken);
                 Err(verdict)
             }

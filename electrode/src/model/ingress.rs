@@ -69,7 +69,7 @@ pub(super) enum Pc {
     },
     LoadCommitBell,
     RingCommitBell {
-        bell: u64,
+        threshold: u64,
     },
     Append(append::Pc),
     Vote(vote::Pc),
@@ -224,12 +224,12 @@ impl Run {
                 }
             }
             Pc::LoadCommitBell => match kernel.control.ring_at_commit {
-                bell if armed(bell, self.header().commit()) => Ok(Pc::RingCommitBell { bell }),
+                threshold if armed(threshold, self.header().commit()) => Ok(Pc::RingCommitBell { threshold }),
                 _ => self.after_commit(kernel),
             },
-            Pc::RingCommitBell { bell } => {
-                let taken = cas(&mut kernel.control.ring_at_commit, bell, 0).is_ok();
-                self.ring(kernel, taken);
+            Pc::RingCommitBell { threshold } => {
+                let claimed = cas(&mut kernel.control.ring_at_commit, threshold, 0).is_ok();
+                self.ring(kernel, claimed);
                 self.after_commit(kernel)
             }
             Pc::Append(pc) => self.append(pc, kernel),
@@ -251,7 +251,7 @@ impl Run {
     fn progress(&self) -> OpNumber {
         match rules::progress(self.header()) {
             Progress::Op(op) => op,
-            Progress::Count(count) => OpNumber(count),
+            Progress::Count(seq) => OpNumber(seq),
         }
     }
 
@@ -277,8 +277,8 @@ impl Run {
     }
 
     /// Rings the doorbell if this run claimed it.
-    pub(super) fn ring(&mut self, kernel: &mut Kernel, taken: bool) {
-        if taken {
+    pub(super) fn ring(&mut self, kernel: &mut Kernel, claimed: bool) {
+        if claimed {
             self.rang = true;
             kernel.count(Verdict::Rang);
         }
@@ -336,6 +336,6 @@ impl Run {
 }
 
 /// Returns whether a doorbell is armed and `op` reaches it.
-pub(super) fn armed(bell: u64, op: OpNumber) -> bool {
-    bell != 0 && op >= OpNumber(bell)
+pub(super) fn armed(threshold: u64, op: OpNumber) -> bool {
+    threshold != 0 && op >= OpNumber(threshold)
 }

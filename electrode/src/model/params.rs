@@ -10,7 +10,7 @@ use crate::types::ReplicaId;
 /// The load-time constants that the ingress program reads (`struct elec_params`).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Params {
-    /// Hash of what all members must agree on.
+    /// Hash of the settings on which all members must agree.
     pub config_hash: u64,
     /// Consensus group.
     pub group: u32,
@@ -32,7 +32,7 @@ pub struct Params {
     pub offload_quorum: bool,
     /// `disk`: log here, acknowledge from user space after an fsync.
     pub log_only: bool,
-    /// Refuse once the gate lease ran out (F2).
+    /// Whether packets are passed to user space once the gate lease has expired (F2).
     pub lease_required: bool,
     /// The group has keys (F4).
     pub authenticated: bool,
@@ -86,9 +86,9 @@ pub struct Control {
     pub virtual_now_ns: u64,
     /// The interface's MAC address ([`crate::words::mac_word`]). The model treats it as constant during a run.
     pub own_mac: u64,
-    /// Ring when an op >= this is logged; zero: do not.
+    /// The doorbell rings when an op >= this is logged. Zero disarms it.
     pub ring_at_op: u64,
-    /// Ring when a commit >= this is seen; zero: do not.
+    /// The doorbell rings when a commit number >= this is seen. Zero disarms it.
     pub ring_at_commit: u64,
     /// Non-zero: pass the packet that completes a quorum.
     pub ring_on_quorum: u64,
@@ -121,9 +121,9 @@ pub struct Round {
     pub view: u64,
     /// Its tag.
     pub round_tag: u64,
-    /// Who may vote.
+    /// The mask of the peers whose acks count.
     pub voters: u32,
-    /// How many votes complete it.
+    /// The number of acks that completes the round.
     pub threshold: u32,
 }
 

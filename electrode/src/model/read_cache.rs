@@ -46,7 +46,7 @@ impl Run {
 
     pub(super) fn step_lookup(&mut self, pc: Pc, kernel: &mut Kernel) -> Next {
         let pass = Err(Verdict::PassMessage);
-        let Control { virtual_now_ns: now, answer_until_ns, .. } = kernel.control;
+        let Control { virtual_now_ns: now, answer_until_ns: cache_until_ns, .. } = kernel.control;
         let seed = kernel.params.answer_seed;
         let next = match pc {
             Pc::LoadGate => {
@@ -56,7 +56,7 @@ impl Run {
                     _ => return pass,
                 }
             }
-            Pc::LoadDeadline if now < answer_until_ns || kernel.plants.clock_unchecked => Pc::LoadClient,
+            Pc::LoadDeadline if now < cache_until_ns || kernel.plants.clock_unchecked => Pc::LoadClient,
             Pc::LoadClient => {
                 let client = ClientHash::new(seed, self.datagram().from);
                 let is_known = client.is_known(kernel.callers[client.index(kernel.params.answers)], now);

@@ -19,7 +19,7 @@ pub(super) enum Pc {
     ReadVoters { round: RoundState },
     SwapVote { round: RoundState, tries: u32 },
     LoadQuorumBell,
-    TakeQuorumBell { bell: u64 },
+    TakeQuorumBell { armed: u64 },
 }
 
 impl Pc {
@@ -70,7 +70,7 @@ impl Run {
                 let round = self.round(kernel);
                 let voters = ReplicaSet::from_mask(round.voters);
                 let state = RoundState { voters, threshold: round.threshold, ..state };
-                self.cast(state, kernel.params.swap_tries)
+                self.cast_vote(state, kernel.params.swap_tries)
             }
             Pc::SwapVote { round, tries } => {
                 let vote = rules::vote_decision(&round, self.gate.epoch, self.header())?;
@@ -79,7 +79,7 @@ impl Run {
                 if by_or {
                     *word |= vote.word & !round.vote;
                 } else if let Err(found) = cas(word, round.vote, vote.word) {
-                    return self.cast(RoundState { vote: found, ..round }, tries);
+                    return self.cast_vote(RoundState { vote: found, ..round }, tries);
                 }
                 match vote.tally {
                     Tally::Below => Err(Verdict::DropVote),
@@ -89,11 +89,11 @@ impl Run {
             }
             Pc::LoadQuorumBell => match kernel.control.ring_on_quorum {
                 0 => Err(Verdict::DropQuorumQuiet),
-                bell => Pc::TakeQuorumBell { bell }.next(),
+                armed => Pc::TakeQuorumBell { armed }.next(),
             },
-            Pc::TakeQuorumBell { bell } => {
-                let taken = cas(&mut kernel.control.ring_on_quorum, bell, 0).is_ok();
-                Err(if taken { Verdict::PassQuorum } else { Verdict::DropQuorumQuiet })
+            Pc::TakeQuorumBell { armed } => {
+                let claimed = cas(&mut kernel.control.ring_on_quorum, armed, 0).is_ok();
+                Err(if claimed { Verdict::PassQuorum } else { Verdict::DropQuorumQuiet })
             }
         }
     }
@@ -111,7 +111,7 @@ impl Run {
     }
 
     /// Tries to vote, after checking that the word still belongs to the ack's round (L2).
-    fn cast(&self, round: RoundState, tries: u32) -> Next {
+    fn cast_vote(&self, round: RoundState, tries: u32) -> Next {
         rules::vote_decision(&round, self.gate.epoch, self.header())?;
         if tries == 0 {
             return Err(Verdict::PassContended);

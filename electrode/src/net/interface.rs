@@ -78,7 +78,7 @@ impl Interface {
         !found.is_null()
     }
 
-    /// Returns whether the interface only holds addresses and carries no traffic to other hosts.
+    /// Returns whether the interface is a loopback or dummy device, which cannot reach other hosts.
     #[cfg(ebpf)]
     pub(crate) fn is_host_local(&self) -> bool {
         self.loopback || self.kind.as_deref() == Some("dummy")

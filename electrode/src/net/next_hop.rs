@@ -100,7 +100,7 @@ struct Table {
     ifindex: u32,
     own: SocketAddr,
     peers: Vec<(usize, SocketAddr)>,
-    /// Next hop of each peer on our interface; `None` if it is reached otherwise or not at all.
+    /// The next hop of each peer, or `None` if the peer is unreachable, covered by IPsec or routed through another interface.
     via: Vec<Option<IpAddr>>,
     sink: Arc<dyn NextHops>,
     watch_vlans: bool,

@@ -34,7 +34,7 @@ const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
 /// Whether system calls are batched.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Default)]
-pub enum Calls {
+pub enum SyscallMode {
     /// One system call for many datagrams.
     #[default]
     Batched,
@@ -79,14 +79,14 @@ enum Io {
 /// Non-blocking UDP socket with a queue of datagrams to send and a ring of datagrams received.
 pub struct BatchSocket {
     io: Io,
-    calls: Calls,
+    syscall_mode: SyscallMode,
     tx: TxQueue,
     tx_thread: Option<TxThread>,
     ring: Ring,
 }
 
 impl BatchSocket {
-    pub fn bind(addr: SocketAddr, calls: Calls) -> io::Result<Self> {
+    pub fn bind(addr: SocketAddr, syscall_mode: SyscallMode) -> io::Result<Self> {
         let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))?;
         socket.set_nonblocking(true)?;
         if addr.is_ipv6() {
@@ -95,17 +95,17 @@ impl BatchSocket {
         socket.bind(&addr.into())?;
         Buffer::Receive.force(&socket, SOCKET_BUFFER_BYTES);
         Buffer::Send.force(&socket, SOCKET_BUFFER_BYTES);
-        Ok(Self::new(Io::Kernel(socket), calls))
+        Ok(Self::new(Io::Kernel(socket), syscall_mode))
     }
 
     /// A socket over a simulated network.
     #[cfg(feature = "simulation")]
     pub fn simulated(transport: Box<dyn Transport>) -> Self {
-        Self::new(Io::Simulated(transport), Calls::Batched)
+        Self::new(Io::Simulated(transport), SyscallMode::Batched)
     }
 
-    fn new(io: Io, calls: Calls) -> Self {
-        Self { io, calls, tx: TxQueue::new(), tx_thread: None, ring: Ring::new(false) }
+    fn new(io: Io, syscall_mode: SyscallMode) -> Self {
+        Self { io, syscall_mode, tx: TxQueue::new(), tx_thread: None, ring: Ring::new(false) }
     }
 
     /// Returns the underlying socket.
@@ -178,8 +178,8 @@ impl BatchSocket {
         self.tx.refused.clear();
         match &mut self.io {
             Io::Kernel(socket) => match &mut self.tx_thread {
-                Some(tx_thread) => tx_thread.send_parallel(socket, self.calls, &mut self.tx),
-                None => self.tx.send(socket.as_raw_fd(), self.calls),
+                Some(tx_thread) => tx_thread.send_parallel(socket, self.syscall_mode, &mut self.tx),
+                None => self.tx.send(socket.as_raw_fd(), self.syscall_mode),
             },
             Io::Simulated(transport) => {
                 for (to, datagram) in self.tx.outbox.iter() {
@@ -197,7 +197,7 @@ impl BatchSocket {
         match &self.io {
             Io::Kernel(_) if enabled && self.tx_thread.is_some() => {}
             Io::Kernel(socket) if enabled => {
-                self.tx_thread = Some(TxThread::start(socket.try_clone()?, self.calls)?)
+                self.tx_thread = Some(TxThread::start(socket.try_clone()?, self.syscall_mode)?)
             }
             _ => self.tx_thread = None,
         }
@@ -222,9 +222,9 @@ impl BatchSocket {
         &self.tx.refused
     }
 
-    /// Enables UDP_GRO, so that one message can hold many datagrams. Does nothing with [`Calls::Single`].
+    /// Enables UDP_GRO, so that one message can hold many datagrams. Does nothing with [`SyscallMode::Single`].
     pub fn enable_gro(&mut self) {
-        if let (Io::Kernel(socket), Calls::Batched) = (&self.io, self.calls)
+        if let (Io::Kernel(socket), SyscallMode::Batched) = (&self.io, self.syscall_mode)
             && control::set_gro(socket.as_raw_fd(), true)
         {
             self.ring = Ring::new(true);
@@ -272,11 +272,11 @@ impl BatchSocket {
             }
             Io::Kernel(socket) => {
                 let fd = socket.as_raw_fd();
-                let (messages, oversized) = match self.calls {
-                    Calls::Batched => self.ring.receive::<BATCH>(fd)?,
-                    Calls::Single => self.ring.receive::<1>(fd)?,
+                let (messages, oversized) = match self.syscall_mode {
+                    SyscallMode::Batched => self.ring.receive::<BATCH>(fd)?,
+                    SyscallMode::Single => self.ring.receive::<1>(fd)?,
                 };
-                if PORTABLE && self.calls == Calls::Batched {
+                if PORTABLE && self.syscall_mode == SyscallMode::Batched {
                     // The emulation makes a call per message, and one that finds the socket empty.
                     self.tx.stats.syscalls += messages.min(BATCH - 1) as u64;
                 }

@@ -80,7 +80,7 @@ pub const NEEDED: [Capability; 3] = [BPF, NET_ADMIN, PERFMON];
 #[cfg(target_os = "linux")]
 pub(crate) const SYS_ADMIN: u32 = 21;
 
-/// The part of a set that opening an endpoint makes use of.
+/// Returns the capabilities in `held` that opening an endpoint needs.
 #[cfg(target_os = "linux")]
 fn needed_of(held: u64) -> u64 {
     let needed = NEEDED.iter().fold(0, |set, c| set | c.bit());

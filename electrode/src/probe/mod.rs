@@ -130,7 +130,7 @@ impl fmt::Display for Report {
         for (i, reason) in self.reasons.iter().enumerate() {
             line(f, if i == 0 { "because" } else { "" }, reason)?;
         }
-        // The replica's interface is unknown, so assume that it is one with a route.
+        // Suggest a route for broadcast templates only if no interface has one, because the replica's interface is unknown.
         let hooks: Vec<_> = self.hooks().collect();
         if self.kernel_programs && !hooks.is_empty() && !hooks.iter().any(|i| i.carrier_route) {
             let name = if let [only] = hooks[..] { &only.name } else { "INTERFACE" };

@@ -82,7 +82,7 @@ fn f8_duplicate_needs_same_epoch() {
 }
 
 #[test]
-fn f10_a_commit_is_applied_as_far_as_the_log_reaches() {
+fn f10_applied_commit_is_bounded_by_log() {
     let word = words::tagged(Epoch(5), OpNumber(9));
     assert_eq!(commit_to_apply(word, Epoch(5), OpNumber(20)), OpNumber(9));
     assert_eq!(commit_to_apply(word, Epoch(5), OpNumber(7)), OpNumber(7));

@@ -20,7 +20,7 @@ pub(super) struct Connection {
     in_flight: InFlight,
     received: u64,
     out_of_order: BTreeMap<u64, Vec<u8>>,
-    /// The start of a frame.
+    /// The received bytes of an incomplete frame.
     partial: Vec<u8>,
     must_ack: bool,
 }
@@ -91,7 +91,8 @@ impl Connection {
         }
     }
 
-    /// Returns `false` if the frame must take the stream: it does not fit in a datagram, or it is among the first for a peer that is not known yet.
+    /// Queues a frame without retransmission. Returns `false` if the caller must use the stream instead: the
+    /// frame exceeds a datagram, or the peer's identity is unknown and the stream's queue is still short.
     pub fn send_unreliable(&mut self, kind: u8, body: &[u8]) -> bool {
         let fits_after = |used: usize| used + FRAME_HEADER_BYTES + body.len() <= self.payload_bytes;
         if !fits_after(PREFIX_BYTES) || (self.peer == Identity::default() && fits_after(self.queued_bytes)) {

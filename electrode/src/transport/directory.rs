@@ -24,9 +24,9 @@ const SCHEMA: u32 = 1;
 enum Acknowledged {
     /// The caller has persisted all of them.
     Persisted,
-    /// The rest is in the journal, which is synced and ends at this op.
+    /// The unpersisted records are in the journal, which is synced and ends at this op.
     Journaled { op: u64 },
-    /// The rest is in the journal and, with eBPF, the pinned log. It lasts until the host reboots.
+    /// The unpersisted records are in the journal and, with eBPF, the pinned log. A reboot loses them.
     Volatile { boot_id: String, is_pinned: bool },
     /// Some may be lost.
     Incomplete,
@@ -42,7 +42,7 @@ struct State {
 
 pub(super) struct Directory {
     path: PathBuf,
-    /// Holds the lock.
+    /// The open directory, which holds the `flock`.
     handle: File,
     state: State,
     journal: Journal,
@@ -176,7 +176,7 @@ impl Directory {
         self.store(Acknowledged::Volatile { boot_id: boot_id()?, is_pinned })
     }
 
-    /// `index` is that of the record that this Prepare completes.
+    /// Buffers a Prepare for the journal. If the Prepare completes a record, `index` is that record's index.
     pub fn append(&mut self, view: View, op: u64, payload: &[u8], index: Option<u64>) -> Result<()> {
         if !self.needs_journal() {
             return Ok(());

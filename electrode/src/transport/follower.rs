@@ -76,6 +76,7 @@ impl Follower {
                 directory.append(view, last.0, payload, record.as_ref().map(|record| record.index))?;
                 record.into_iter().for_each(|record| self.push(record, last.0));
             }
+            // The endpoint needs the drained Prepares stored before it reuses their slots (X4).
             Event::Keep(request) => directory.flush().map(|()| request.done())?,
             Event::Commit { commit, .. } => self.commit = self.commit.max(commit.0),
             Event::Gap { missing, .. } => self.gap = Some((missing.0, 0)),

@@ -20,7 +20,7 @@ struct Prepare {
     index: u64,
 }
 
-/// The Prepares that a member may still need, and what their rounds have in common.
+/// The Prepares that a member may still need, and the round parameters that they share.
 struct Backlog {
     prepares: VecDeque<Prepare>,
     /// The op before the first Prepare.
@@ -50,7 +50,7 @@ impl Backlog {
 
 struct Member {
     id: ReplicaId,
-    /// The number of its invitation.
+    /// The serial number of the member's invitation.
     serial: u64,
     has_joined: bool,
     accepts_gso: bool,
@@ -65,7 +65,7 @@ pub(super) struct Leader {
     /// The last op that was broadcast, or that no member needed.
     sent: u64,
     index: u64,
-    announced: OpNumber,
+    announced_commit: OpNumber,
 }
 
 impl Leader {
@@ -73,7 +73,7 @@ impl Leader {
         let zero = OpNumber(0);
         let round = Round::majority(members, me, zero..=zero, zero);
         let backlog = Backlog { prepares: VecDeque::new(), base: 0, bytes: 0, round };
-        Self { view, backlog, members: Vec::new(), sent: 0, index, announced: zero }
+        Self { view, backlog, members: Vec::new(), sent: 0, index, announced_commit: zero }
     }
 
     pub fn view(&self) -> View {
@@ -100,7 +100,7 @@ impl Leader {
         }
     }
 
-    /// The member starts after every op so far, so no ack of an earlier invitation or incarnation counts for it.
+    /// Invites a member at the current tail, so that acks from an earlier invitation or incarnation do not count.
     pub fn invite(&mut self, id: ReplicaId, serial: u64) -> Control {
         self.exclude(id);
         let (op, index) = (self.backlog.tail(), self.index);
@@ -206,7 +206,7 @@ impl Leader {
                 break;
             }
             let targets = ready.intersection(self.joined(|in_flight| in_flight.sent() == self.sent));
-            (self.sent, self.announced) = (self.sent + 1, commit);
+            (self.sent, self.announced_commit) = (self.sent + 1, commit);
             let payload = &self.backlog.get(self.sent).payload;
             endpoint.abandon_rounds(OpNumber(self.sent.saturating_sub(endpoint.quorum_window().into())));
             endpoint.elec_broadcast(&self.backlog.round(self.sent, targets), payload)?;
@@ -218,12 +218,12 @@ impl Leader {
     }
 
     pub fn is_commit_announced(&self) -> bool {
-        self.announced >= self.backlog.round.commit
+        self.announced_commit >= self.backlog.round.commit
     }
 
     pub fn announce_commit(&mut self, endpoint: &mut Endpoint) -> Result<()> {
-        self.announced = self.backlog.round.commit;
-        endpoint.send_commit(self.announced, self.joined(|_| true))
+        self.announced_commit = self.backlog.round.commit;
+        endpoint.send_commit(self.announced_commit, self.joined(|_| true))
     }
 
     pub fn deadline(&self, now: u64) -> Option<u64> {

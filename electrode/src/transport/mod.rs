@@ -14,7 +14,7 @@
 //! ```no_run
 //! use electrode::transport::{Config, PeerState, Transport};
 //! use electrode::types::{ReplicaId, View};
-//! use electrode::{Patience, config::EndpointConfig};
+//! use electrode::{WakePolicy, config::EndpointConfig};
 //!
 //! let members = (1..=2).map(|host| ([10, 0, 0, host], 7000).into()).collect();
 //! let mut leader = Transport::open(Config::new(EndpointConfig::new(members, ReplicaId(0)), "member-0"))?;
@@ -22,7 +22,7 @@
 //! leader.invite(ReplicaId(1)); // the follower calls `join`, `next_record` and `set_persisted`
 //! leader.broadcast(1, vec![7; 1 << 20]);
 //! while leader.peer_state(ReplicaId(1)) != (PeerState::Joined { matched: 1 }) {
-//!     leader.wait(std::time::Duration::from_millis(100), Patience::Eager)?;
+//!     leader.wait(std::time::Duration::from_millis(100), WakePolicy::Eager)?;
 //!     leader.poll(&mut |_, _| {})?;
 //! }
 //! # Ok::<(), electrode::Error>(())
@@ -179,7 +179,7 @@ impl Transport {
             self.receive(on_client, |endpoint, sink| endpoint.elec_poll_message(POLL_BUDGET, sink))?;
         let now = self.endpoint.now_ns();
         for peer in self.peers.take_restarted(&mut self.endpoint)?.iter() {
-            self.forget(peer)?;
+            self.reset_peer(peer)?;
         }
         self.peers.retransmit(now);
         self.poll_replication(now)?;
@@ -251,7 +251,7 @@ impl Transport {
     /// Discards the connection to `peer`, because a new member takes its position.
     pub fn replace_member(&mut self, peer: ReplicaId) -> Result<()> {
         self.peers.reset(&mut self.endpoint, peer);
-        self.forget(peer)
+        self.reset_peer(peer)
     }
 }
 

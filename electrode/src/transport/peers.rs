@@ -1,5 +1,5 @@
-//! The connections to all peers, and their incarnations (L2). Every datagram identifies both ends, so none is needed
-//! for a handshake, and none reaches a later process than it was meant for.
+//! The connections to all peers, and their incarnations (L2). Every datagram identifies both ends, so no
+//! handshake is needed, and a restarted process ignores datagrams for its predecessor.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -51,7 +51,7 @@ impl Peers {
         });
     }
 
-    /// A peer that has used the old connection sees a restart.
+    /// Replaces the connection. A peer that has used the old one sees this as a restart.
     pub fn reset(&mut self, endpoint: &mut Endpoint, peer: ReplicaId) {
         if let Some(connection) = self.get_mut(peer) {
             *connection = Connection::new(connection.id() + 1, endpoint.payload_bytes_max());
@@ -107,7 +107,7 @@ impl Peers {
         })
     }
 
-    /// Tells the endpoint about new incarnations.
+    /// Passes new incarnations to the endpoint, and returns the peers that have restarted.
     pub fn take_restarted(&mut self, endpoint: &mut Endpoint) -> Result<ReplicaSet> {
         if let Some(known) = self.successor {
             return Err(Error::Superseded { incarnation: self.incarnation, known });

@@ -1,4 +1,4 @@
-//! The transport's roles. Every change of its gate is in this module.
+//! The transport's leader and follower operations, including all gate transitions.
 
 use super::leader::Leader;
 use super::wire::Control;
@@ -225,8 +225,8 @@ impl Transport {
 }
 
 impl Transport {
-    /// Ends what depended on the previous process of `peer`.
-    pub(super) fn forget(&mut self, peer: ReplicaId) -> Result<()> {
+    /// Discards the replication state that involves the previous incarnation of `peer`.
+    pub(super) fn reset_peer(&mut self, peer: ReplicaId) -> Result<()> {
         self.exclude(peer);
         self.invitation.take_if(|invitation| invitation.leader == peer);
         if self.following().is_some_and(|joined| joined.leader == peer) {

@@ -99,7 +99,7 @@ mod kernel {
     /// A Prepare that the kernel logs never reaches the socket, so only the doorbell can wake the task.
     #[test]
     fn doorbell_rings_only_for_waiting_task() {
-        if !privileged("doorbell_rings_only_for_waiting_task") {
+        if !privileged(&electrode_testkit::test_name()) {
             return;
         }
         run(async {

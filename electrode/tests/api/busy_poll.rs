@@ -51,7 +51,7 @@ fn ebpf_backend_busy_polls_under_load() {
     use crate::common::{group::open, hosts::fabric, privileged};
     use electrode::fabric::Family;
 
-    if !privileged("ebpf_backend_busy_polls_under_load") {
+    if !privileged(&electrode_testkit::test_name()) {
         return;
     }
     let fabric = fabric(2, Family::V4);

@@ -41,7 +41,7 @@ fn check_full_mesh(family: Family) {
 
 #[test]
 fn hosts_reach_each_other() {
-    if privileged("hosts_reach_each_other") {
+    if privileged(&electrode_testkit::test_name()) {
         check_full_mesh(Family::V4);
         check_full_mesh(Family::V6);
     }
@@ -49,7 +49,7 @@ fn hosts_reach_each_other() {
 
 #[test]
 fn ipv6_addresses_can_be_used_at_once() {
-    if !privileged("ipv6_addresses_can_be_used_at_once") {
+    if !privileged(&electrode_testkit::test_name()) {
         return;
     }
     let fabric = fabric(2, Family::V6);
@@ -129,7 +129,7 @@ fn check_multicast(family: Family, group: IpAddr) {
 
 #[test]
 fn multicast_needs_no_peer() {
-    if privileged("multicast_leaves_over_ipv6") {
+    if privileged(&electrode_testkit::test_name()) {
         check_multicast(Family::V4, Ipv4Addr::new(239, 76, 0, 1).into());
         // Organization-local and link-local scope.
         for scope in [0xff18, 0xff12] {
@@ -141,7 +141,7 @@ fn multicast_needs_no_peer() {
 
 #[test]
 fn powered_off_host_receives_nothing() {
-    if !privileged("powered_off_host_receives_nothing") {
+    if !privileged(&electrode_testkit::test_name()) {
         return;
     }
     let fabric = fabric(3, Family::V4);
@@ -170,7 +170,7 @@ fn powered_off_host_receives_nothing() {
 
 #[test]
 fn neighbours_can_be_pinned_and_flushed() {
-    if !privileged("neighbours_can_be_pinned_and_flushed") {
+    if !privileged(&electrode_testkit::test_name()) {
         return;
     }
     let fabric = fabric(3, Family::V4);
@@ -202,7 +202,7 @@ fn neighbours_can_be_pinned_and_flushed() {
 
 #[test]
 fn the_mtu_holds_on_every_link() {
-    if !privileged("the_mtu_holds_on_every_link") {
+    if !privileged(&electrode_testkit::test_name()) {
         return;
     }
     let config = FabricConfig { hosts: 2, mtu: Some(9000), ..FabricConfig::default() };
@@ -239,7 +239,7 @@ fn checksum_is_filled_in(fabric: &Fabric, sender: &UdpSocket) -> bool {
         header.msg_iovlen = 1;
         header.msg_control = control.as_mut_ptr().cast();
         header.msg_controllen = size_of_val(&control);
-        // SAFETY: the header's buffers are alive and as long as it says.
+        // SAFETY: the header's buffers are alive and have the stated lengths.
         let length = unsafe { libc::recvmsg(tap.as_raw_fd(), &raw mut header, 0) };
         assert!(length > 0, "no frame before the deadline");
         if !packet[..length as usize].ends_with(b"checksum") {
@@ -257,7 +257,7 @@ fn checksum_is_filled_in(fabric: &Fabric, sender: &UdpSocket) -> bool {
 
 #[test]
 fn checksum_offload_can_be_switched() {
-    if !privileged("checksum_offload_can_be_switched") {
+    if !privileged(&electrode_testkit::test_name()) {
         return;
     }
     let fabric = fabric(2, Family::V4);
@@ -270,7 +270,7 @@ fn checksum_offload_can_be_switched() {
 
 #[test]
 fn interfaces_have_configured_queues() {
-    if !privileged("interfaces_have_configured_queues") {
+    if !privileged(&electrode_testkit::test_name()) {
         return;
     }
     let fabric = Fabric::new(FabricConfig { hosts: 1, queues: Some(3), ..FabricConfig::default() }).unwrap();

@@ -12,7 +12,7 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 
 #[test]
 fn threads_and_commands_run_inside() {
-    if !privileged("threads_and_commands_run_inside") {
+    if !privileged(&electrode_testkit::test_name()) {
         return;
     }
     let outside = NetNs::current().unwrap().inode().unwrap();
@@ -37,7 +37,7 @@ fn threads_and_commands_run_inside() {
 
 #[test]
 fn panic_propagates_to_caller() {
-    if !privileged("panic_propagates_to_caller") {
+    if !privileged(&electrode_testkit::test_name()) {
         return;
     }
     let namespace = NetNs::new().unwrap();
@@ -52,7 +52,7 @@ fn sleep(namespace: &NetNs) -> Child {
 
 #[test]
 fn a_command_dies_with_the_thread_that_started_it() {
-    if !privileged("a_command_dies_with_the_thread_that_started_it") {
+    if !privileged(&electrode_testkit::test_name()) {
         return;
     }
     let namespace = NetNs::new().unwrap();
@@ -88,7 +88,7 @@ impl LinkWatch {
 
 #[test]
 fn callers_namespace_is_untouched() {
-    if !privileged("callers_namespace_is_untouched") {
+    if !privileged(&electrode_testkit::test_name()) {
         return;
     }
     let own = NetNs::new().unwrap();
@@ -111,38 +111,39 @@ fn callers_namespace_is_untouched() {
     .unwrap();
 }
 
-const PLUG: &str = "plug";
+const OBSERVER_LINK: &str = "plug";
 
 /// Connects `observer` to the switch by a veth pair, which disappears together with the switch.
-fn plug_into(fabric: &Fabric, observer: &NetNs) {
-    let plug = || {
+fn connect_observer(fabric: &Fabric, observer: &NetNs) {
+    let create_veth = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
         runtime.block_on(async {
             let (connection, handle, _) = rtnetlink::new_connection().unwrap();
             tokio::spawn(connection);
-            let veth = rtnetlink::LinkVeth::new(PLUG, "socket").setns_by_fd(observer.as_fd().as_raw_fd());
+            let veth =
+                rtnetlink::LinkVeth::new(OBSERVER_LINK, "socket").setns_by_fd(observer.as_fd().as_raw_fd());
             handle.link().add(veth.build()).execute().await.unwrap();
         });
     };
-    fabric.switch().run(plug).unwrap();
-    assert!(has_interface(observer, PLUG));
+    fabric.switch().run(create_veth).unwrap();
+    assert!(has_interface(observer, OBSERVER_LINK));
 }
 
 #[test]
 fn drop_removes_the_switch() {
-    if !privileged("drop_removes_the_switch") {
+    if !privileged(&electrode_testkit::test_name()) {
         return;
     }
     let observer = NetNs::new().unwrap();
     let fabric = fabric(3, Family::V4);
-    plug_into(&fabric, &observer);
+    connect_observer(&fabric, &observer);
     drop(fabric);
-    wait_until("the switch is removed", || !has_interface(&observer, PLUG));
+    wait_until("the switch is removed", || !has_interface(&observer, OBSERVER_LINK));
 }
 
 #[test]
 fn leaked_namespace_loses_its_link() {
-    if !privileged("leaked_namespace_loses_its_link") {
+    if !privileged(&electrode_testkit::test_name()) {
         return;
     }
     let fabric = fabric(2, Family::V4);
@@ -162,7 +163,7 @@ const READY: &str = "READY ";
 fn child_with_a_fabric() {
     let Some(observer) = std::env::var_os(OBSERVER) else { return };
     let fabric = fabric(3, Family::V4);
-    plug_into(&fabric, &NetNs::open(observer.as_ref()).unwrap());
+    connect_observer(&fabric, &NetNs::open(observer.as_ref()).unwrap());
     let mut sleeper = sleep(fabric.host(0).netns());
     println!("{READY}{}", sleeper.id());
     std::io::stdout().flush().unwrap();
@@ -191,7 +192,7 @@ fn is_running(pid: u32) -> bool {
 
 #[test]
 fn sigkill_leaves_nothing() {
-    if !privileged("sigkill_leaves_nothing") {
+    if !privileged(&electrode_testkit::test_name()) {
         return;
     }
     let observer = NetNs::new().unwrap();
@@ -208,11 +209,11 @@ fn sigkill_leaves_nothing() {
         .map(|line| line.unwrap())
         .find_map(|line| line.split_once(READY).map(|(_, pid)| pid.trim().parse::<u32>().unwrap()))
         .expect("the child has its fabric");
-    assert!(has_interface(&observer, PLUG));
+    assert!(has_interface(&observer, OBSERVER_LINK));
     assert!(is_running(sleeper));
 
     child.0.kill().unwrap();
     assert_eq!(child.0.wait().unwrap().signal(), Some(libc::SIGKILL));
     wait_until("the process in host 0 dies", || !is_running(sleeper));
-    wait_until("the switch is removed", || !has_interface(&observer, PLUG));
+    wait_until("the switch is removed", || !has_interface(&observer, OBSERVER_LINK));
 }

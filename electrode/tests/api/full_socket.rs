@@ -47,7 +47,7 @@ fn resend_recovers_from_socket_overflow() {
                 }
             })
             .unwrap();
-        assert!(committed <= logged, "op {committed} is done, and the follower holds {logged}");
+        assert!(committed <= logged, "op {committed} is committed, but the follower's log ends at {logged}");
         if logged == OPS && committed == OPS {
             break;
         }

@@ -33,7 +33,7 @@ fn nothing_acknowledged_is_lost_on_loopback() {
 
 #[test]
 fn nothing_acknowledged_is_lost_on_virtual_hosts() {
-    if !privileged("nothing_acknowledged_is_lost_on_virtual_hosts") {
+    if !privileged(&electrode_testkit::test_name()) {
         return;
     }
     let fabric = Fabric::new(FabricConfig { hosts: 3, ..FabricConfig::default() }).unwrap();

@@ -16,7 +16,7 @@ fn output(fabric: Result<Fabric, FabricError>) -> String {
 
 #[test]
 fn reaches_quorum_on_virtual_hosts() {
-    if !privileged("reaches_quorum_on_virtual_hosts") {
+    if !privileged(&electrode_testkit::test_name()) {
         return;
     }
     let text = output(Fabric::new(FabricConfig { hosts: 4, ..FabricConfig::default() }));

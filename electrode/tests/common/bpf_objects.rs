@@ -127,7 +127,7 @@ pub fn hook_listing(netns: &NetNs) -> Vec<String> {
     lines.push(link.lines().filter(|line| line.contains("xdp")).collect());
     lines.push(format!(
         "{:?}",
-        [ForeignHook::TcxIngress, ForeignHook::TcxEgress].map(|place| tcx_programs(netns, place))
+        [ForeignHook::TcxIngress, ForeignHook::TcxEgress].map(|hook| tcx_programs(netns, hook))
     ));
     lines
 }

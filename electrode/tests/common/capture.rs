@@ -32,7 +32,7 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// The datagram in it, if it is one to `addr`.
+    /// Returns the frame's UDP datagram if it is addressed to `addr`.
     pub fn datagram(&self, addr: SocketAddr) -> Option<Datagram> {
         frame::parse(&self.bytes, addr).ok()
     }

@@ -27,7 +27,7 @@ pub struct PacketCounter {
     _link: Option<OwnedFd>,
 }
 
-fn counts_and_returns(counts: &OwnedFd, value: i32) -> Vec<bpf_insn> {
+fn counting_program(counts: &OwnedFd, value: i32) -> Vec<bpf_insn> {
     const ST_MEM_W: u8 = 0x62;
     const ADD64_IMM: u8 = 0x07;
     const LD_IMM64: u8 = 0x18;
@@ -73,7 +73,7 @@ impl PacketCounter {
             AttachPoint::XdpGeneric => (libbpf_sys::BPF_PROG_TYPE_XDP, XDP_PASS),
             _ => (libbpf_sys::BPF_PROG_TYPE_SCHED_CLS, TC_NEXT),
         };
-        let program = load(kind, &counts_and_returns(&counts, value));
+        let program = load(kind, &counting_program(&counts, value));
         let install = || {
             let ifindex = ifindex(interface);
             match point {

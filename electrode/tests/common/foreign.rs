@@ -42,12 +42,12 @@ pub(super) const MOV64_REG: u8 = 0xbf;
 pub(super) const EXIT: u8 = 0x95;
 
 /// Builds the program `return value`.
-fn always(value: i32) -> Vec<bpf_insn> {
+fn constant_program(value: i32) -> Vec<bpf_insn> {
     vec![insn(MOV64_IMM, 0, value), insn(EXIT, 0, 0)]
 }
 
 /// Builds a TC program that drops IPv4 datagrams to one address and port.
-fn drops(to: SocketAddr) -> Vec<bpf_insn> {
+fn drop_program(to: SocketAddr) -> Vec<bpf_insn> {
     const LD_ABS_W: u8 = 0x20;
     const LD_ABS_H: u8 = 0x28;
     const JNE_IMM: u8 = 0x55;
@@ -112,14 +112,14 @@ impl Foreign {
             ForeignHook::TcxEgress => libbpf_sys::BPF_TCX_EGRESS,
             _ => panic!("{hook:?} is not TC"),
         };
-        let program = load(libbpf_sys::BPF_PROG_TYPE_SCHED_CLS, &drops(to));
+        let program = load(libbpf_sys::BPF_PROG_TYPE_SCHED_CLS, &drop_program(to));
         Self::install(namespace, &program, kind, 0)
     }
 
     /// Passes every packet straight to the stack, so that later programs do not run.
     pub fn ending_the_chain(namespace: &NetNs) -> Self {
         const TCX_PASS: i32 = 0;
-        let program = load(libbpf_sys::BPF_PROG_TYPE_SCHED_CLS, &always(TCX_PASS));
+        let program = load(libbpf_sys::BPF_PROG_TYPE_SCHED_CLS, &constant_program(TCX_PASS));
         Self::install(namespace, &program, libbpf_sys::BPF_TCX_INGRESS, 0)
     }
 
@@ -131,7 +131,7 @@ impl Foreign {
             ForeignHook::XdpGeneric => 1 << 1,
             _ => panic!("{hook:?} is not XDP"),
         };
-        let program = load(libbpf_sys::BPF_PROG_TYPE_XDP, &always(XDP_PASS));
+        let program = load(libbpf_sys::BPF_PROG_TYPE_XDP, &constant_program(XDP_PASS));
         Self::install(namespace, &program, libbpf_sys::BPF_XDP, flags)
     }
 
@@ -151,8 +151,8 @@ pub(super) fn program_id(program: &OwnedFd) -> u32 {
     info.id
 }
 
-/// Ids of what is on a tcx hook of eth0: programs and their links.
-fn on_tcx(hook: ForeignHook) -> [Vec<u32>; 2] {
+/// Returns the program IDs and link IDs on a tcx hook of eth0.
+fn query_tcx(hook: ForeignHook) -> [Vec<u32>; 2] {
     let kind =
         if hook == ForeignHook::TcxEgress { libbpf_sys::BPF_TCX_EGRESS } else { libbpf_sys::BPF_TCX_INGRESS };
     let mut ids = [[0u32; 32]; 2];
@@ -177,12 +177,12 @@ pub fn tcx_programs(namespace: &NetNs, hook: ForeignHook) -> Vec<u32> {
     if !super::tcx() {
         return Vec::new();
     }
-    namespace.run(|| on_tcx(hook)).unwrap()[0].clone()
+    namespace.run(|| query_tcx(hook)).unwrap()[0].clone()
 }
 
 /// Detaches all links from a tcx hook of eth0, like `bpftool link detach`.
 pub fn detach_tcx(namespace: &NetNs, hook: ForeignHook) {
-    for id in &namespace.run(|| on_tcx(hook)).unwrap()[1] {
+    for id in &namespace.run(|| query_tcx(hook)).unwrap()[1] {
         // SAFETY: the call takes no pointers.
         let link = owned(unsafe { libbpf_sys::bpf_link_get_fd_by_id(*id) }, "open a link");
         // SAFETY: an open descriptor.

@@ -83,7 +83,7 @@ impl MockPeer {
         Self::with_socket(socket(fabric.host(i), PORT), i)
     }
 
-    /// Claims to be member `i`, wherever the socket is.
+    /// Acts as member `i`, whatever the socket's address.
     pub fn with_socket(socket: UdpSocket, i: usize) -> Self {
         let sender = Some(ReplicaId(i as u8));
         Self { socket, origin: Origin { group: 1, config_hash: 0, sender, incarnation: 1 }, keys: None }

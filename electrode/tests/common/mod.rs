@@ -74,7 +74,7 @@ pub fn mechanisms() -> Vec<TcMechanism> {
     if tcx() { vec![TcMechanism::Tcx, TcMechanism::Clsact] } else { vec![TcMechanism::Clsact] }
 }
 
-/// What this process lacks, if anything.
+/// Returns the reason why privileged tests cannot run, if any.
 fn missing() -> Option<String> {
     let effective = effective_capabilities();
     for (name, bit) in [("CAP_NET_ADMIN", CAP_NET_ADMIN), ("CAP_SYS_ADMIN", CAP_SYS_ADMIN)] {

@@ -25,7 +25,7 @@ fn spin(time: Duration) {
     }
 }
 
-/// How far a sender runs ahead of the acknowledged op before it goes back.
+/// The most ops that a sender sends past the last ack before it retransmits.
 const WINDOW: u64 = 64;
 
 /// The follower's progress, shared by all senders.

@@ -37,7 +37,7 @@ impl Attachment {
     }
 }
 
-/// Member `me`, all offloads on.
+/// Returns the configuration of member `me`, with all offloads enabled.
 pub fn config(members: Vec<SocketAddr>, me: usize, attachment: Attachment) -> EndpointConfig {
     let mut config = EndpointConfig::new(members, ReplicaId(me as u8));
     config.backend = Backend::Ebpf;

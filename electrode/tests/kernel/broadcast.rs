@@ -1,4 +1,6 @@
 //! Tests of the broadcast offload (L7): every target gets one copy, and failed copies are reported.
+//!
+//! `Verdict::Carrier` and `carriers_lost` count broadcast templates, the datagrams that the egress program copies.
 
 use std::net::SocketAddr;
 

@@ -147,7 +147,7 @@ fn steady_checksum_drops_are_reported_until_they_stop() {
     pair.replicate_until("the end of the report", |follower| follower.bypassed().is_none());
 }
 
-/// An idle leader receives nothing but such batches of messages.
+/// Coalesced messages must not be reported, because an idle leader receives nothing else.
 #[test]
 fn only_coalesced_prepares_are_reported() {
     require!(root);

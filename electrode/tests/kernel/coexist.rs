@@ -35,11 +35,11 @@ fn foreign_frames_pass(family: Family) {
         let mut cases = foreign_frames(&leader, macs, leader_addr(&fabric), to);
         // XDP cannot see a tag that the kernel or NIC has stripped, so this frame looks valid there.
         cases.retain(|s| hook == Hook::Tc || s.name != VLAN_TAGGED);
-        let here = fabric.host(1).netns();
+        let netns = fabric.host(1).netns();
 
         // Incoming frames pass XDP and TC ingress.
         let ethertypes = [0x0800, 0x86dd, 0x8100, 0x88b5];
-        let taps = ethertypes.map(|ethertype| Capture::new(here, "eth0", Tap::Passed(ethertype)));
+        let taps = ethertypes.map(|ethertype| Capture::new(netns, "eth0", Tap::Passed(ethertype)));
         let wire = Capture::new(fabric.switch(), "port1", Tap::Wire);
         inject(fabric.host(2).netns(), "eth0", &frames(&cases));
         let passed: Vec<Frame> = taps.iter().flat_map(Capture::frames).collect();
@@ -53,7 +53,7 @@ fn foreign_frames_pass(family: Family) {
 
         // Outgoing frames pass TC egress.
         let wire = Capture::new(fabric.switch(), "port1", Tap::Wire);
-        inject(here, "eth0", &frames(&cases));
+        inject(netns, "eth0", &frames(&cases));
         let sent = wire.frames();
         for case in &cases {
             let count = sent.iter().filter(|frame| !frame.outgoing && case.matches(frame)).count();
@@ -70,6 +70,7 @@ fn foreign_frames_pass(family: Family) {
         assert_eq!(leader.acks_up_to(next), [next]);
         let stats = follower.stats().unwrap();
         assert_eq!(stats.kernel(Verdict::TxAck), 1, "{stats:?}");
+        // No foreign frame was mistaken for a broadcast template.
         assert_eq!(stats.kernel(Verdict::Carrier), 0, "{stats:?}");
     }
 }
@@ -123,7 +124,7 @@ fn other_sockets_are_unaffected() {
             server.read_to_end(&mut received).unwrap();
             received
         });
-        assert!(received == stream, "{hook:?} {family:?}: the stream came out differently");
+        assert!(received == stream, "{hook:?} {family:?}: the stream is corrupted");
     }
 }
 
@@ -197,8 +198,8 @@ fn foreign_programs_keep_running() {
     for tc in mechanisms() {
         let fabric = fabric(3, Family::V4);
         let netns = fabric.host(1).netns();
-        let here = |port| SocketAddr::new(fabric.host(1).addr(), port);
-        let _early = Foreign::dropping(netns, ForeignHook::TcxIngress, here(11));
+        let local_addr = |port| SocketAddr::new(fabric.host(1).addr(), port);
+        let _early = Foreign::dropping(netns, ForeignHook::TcxIngress, local_addr(11));
         let _out =
             Foreign::dropping(netns, ForeignHook::TcxEgress, SocketAddr::new(fabric.host(2).addr(), 12));
         command(netns, "tc qdisc add dev eth0 clsact");
@@ -222,7 +223,7 @@ fn foreign_programs_keep_running() {
         blocked();
         assert_ne!(state(), before, "our programs are not attached");
         // A program that is attached after ours also runs.
-        let late = Foreign::dropping(netns, ForeignHook::TcxIngress, here(15));
+        let late = Foreign::dropping(netns, ForeignHook::TcxIngress, local_addr(15));
         assert!(!arrives(&fabric, 2, 1, 15), "the late ingress program does not run");
         drop(late);
         drop(follower);
@@ -274,7 +275,7 @@ fn foreign_xdp_program_is_not_replaced() {
         for hook in [Hook::Xdp, Hook::XdpGeneric] {
             let error = open_with_hook(&fabric, hook).err().expect("the hook is taken").to_string();
             assert!(error.contains("another XDP program") && error.contains("hook `tc`"), "{error}");
-            assert!(attached().contains(&id), "{point:?} was taken off");
+            assert!(attached().contains(&id), "{point:?} was detached");
         }
         // The failed attempts have released the port and the hooks.
         let leader = MockPeer::new(&fabric, 0);

@@ -37,16 +37,16 @@ impl Testbed {
     fn new() -> Self {
         let fabric = fabric(HOSTS, Family::V4);
         (0..HOSTS).for_each(|host| fabric.pin_neighbours(host).unwrap());
-        let [crowded, bare] = [1, 2].map(|host| fabric.host(host).netns());
+        let [netns1, netns2] = [1, 2].map(|host| fabric.host(host).netns());
         // A root qdisc that is not the default, and a clsact that was there before.
-        command(crowded, "tc qdisc add dev eth0 root pfifo limit 777");
-        command(crowded, "tc qdisc add dev eth0 clsact");
+        command(netns1, "tc qdisc add dev eth0 root pfifo limit 777");
+        command(netns1, "tc qdisc add dev eth0 clsact");
         let mut tc = vec![AttachPoint::ClsactIngress, AttachPoint::ClsactEgress];
         if tcx() {
             tc.extend([AttachPoint::TcxIngress, AttachPoint::TcxEgress]);
         }
-        let mut on_crowded: Vec<_> =
-            tc.into_iter().map(|point| PacketCounter::attach(crowded, point, "eth0")).collect();
+        let mut counters1: Vec<_> =
+            tc.into_iter().map(|point| PacketCounter::attach(netns1, point, "eth0")).collect();
         // Both hosts also have third-party programs on `lo`.
         let on_loopback = |netns| {
             command(netns, "ip link set lo up");
@@ -54,20 +54,22 @@ impl Testbed {
             let points = [AttachPoint::XdpGeneric, AttachPoint::ClsactIngress, AttachPoint::ClsactEgress];
             points.map(|point| PacketCounter::attach(netns, point, "lo"))
         };
-        on_crowded.extend(on_loopback(crowded));
-        let on_bare = on_loopback(bare).into();
-        Self { fabric, counters: [on_crowded, on_bare] }
+        counters1.extend(on_loopback(netns1));
+        let counters2 = on_loopback(netns2).into();
+        Self { fabric, counters: [counters1, counters2] }
     }
 
     /// Sends a packet through each third-party program, and checks that it is counted.
     fn assert_counters_run(&self, host: usize, when: &str) {
         let before: Vec<_> = self.counters[host - 1].iter().map(PacketCounter::count).collect();
-        let far = socket(self.fabric.host(0), OTHER_PORT);
-        let near = socket(self.fabric.host(host), OTHER_PORT);
+        let peer_socket = socket(self.fabric.host(0), OTHER_PORT);
+        let host_socket = socket(self.fabric.host(host), OTHER_PORT);
         let local: SocketAddr = (IpAddr::from([127, 0, 0, 1]), OTHER_PORT).into();
-        let inside =
+        let loopback_socket =
             self.fabric.host(host).netns().run(|| std::net::UdpSocket::bind(local)).unwrap().unwrap();
-        for (from, to) in [(&far, &near), (&near, &far), (&inside, &inside)] {
+        for (from, to) in
+            [(&peer_socket, &host_socket), (&host_socket, &peer_socket), (&loopback_socket, &loopback_socket)]
+        {
             from.send_to(b"?", to.local_addr().unwrap()).unwrap();
             assert!(receive(to, DEADLINE).is_some(), "{when}: a packet got lost");
         }

@@ -99,6 +99,7 @@ fn durable_op_survives_slow_path_append() {
         seen.until(&mut follower, "the gap", |s| s.gaps == [(3, 4)]);
         leader.prepare_ops(to, [4]);
         seen.until(&mut follower, "the gap closed", |s| s.log.len() == 5);
+        // `taken_over` counts how often user space froze the gate to append (U8).
         assert_eq!(follower.stats().unwrap().taken_over, u64::from(backend == Backend::Ebpf));
         assert_eq!(acks_of(&leader, &mut follower, &mut seen), [0u64; 0], "{backend:?}");
         leader.prepare_ops(to, [5]);
@@ -172,6 +173,7 @@ fn rounds_complete_with_caller_acks() {
         seen[0].until(&mut endpoints[0], "five quorums", |s| s.quorums.len() as u64 == op);
     }
     let stats = endpoints[0].stats().unwrap();
+    // Each op was sent as one broadcast template.
     assert_eq!(stats.kernel(Verdict::Carrier), 20, "{stats:?}");
     let ack_verdicts = [Verdict::DropVote, Verdict::PassQuorum, Verdict::DropQuorumQuiet];
     assert_eq!(ack_verdicts.map(|v| stats.kernel(v)).iter().sum::<u64>(), 8, "{stats:?}");

@@ -278,7 +278,7 @@ fn detach_removes_orphaned_filters() {
     wait_until("detach", || text(&elecctl_on(&fabric, 1, &["detach"])).contains("removed  "));
     assert!(status(&fabric).contains("no Electrode programs"), "{}", status(&fabric));
     assert!(!tc_shows_clsact(&fabric));
-    // And an endpoint can be opened in its place.
+    // A new endpoint can attach afterwards.
     drop(open(&fabric, 2, 1, &|c| (c.backend, c.tc) = (Backend::Ebpf, TcMechanism::Clsact)));
 }
 
@@ -299,5 +299,5 @@ fn detach_keeps_foreign_filters() {
     crash(&fabric, |_| ());
     wait_until("detach", || text(&elecctl_on(&fabric, 1, &["detach"])).contains("removed  "));
     assert_eq!(tc(&fabric, "filter show dev eth0 ingress"), before);
-    assert!(tc(&fabric, "qdisc show dev eth0").contains("clsact"), "it has a filter on it");
+    assert!(tc(&fabric, "qdisc show dev eth0").contains("clsact"), "a qdisc with a foreign filter stays");
 }

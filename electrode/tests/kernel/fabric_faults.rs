@@ -31,7 +31,7 @@ fn receive(socket: &UdpSocket) -> u32 {
     let mut buffer = [0; 2048];
     let length = socket.recv(&mut buffer).expect("a packet before the deadline");
     let number: [u8; 4] = buffer[..4].try_into().unwrap();
-    assert!(length == 1400 && buffer[..length].chunks(4).all(|chunk| chunk == number), "damaged on its way");
+    assert!(length == 1400 && buffer[..length].chunks(4).all(|chunk| chunk == number), "corrupt payload");
     u32::from_be_bytes(number)
 }
 
@@ -90,7 +90,7 @@ fn copies(family: Family) {
     }
     faults.heal().unwrap();
     send(&fabric, &sockets, 0, 1, 99);
-    assert_eq!(receive(&sockets[1]), 99, "two and no more");
+    assert_eq!(receive(&sockets[1]), 99, "no third copy arrives");
     assert!(faults.counts().unwrap().duplicated >= 20);
 }
 

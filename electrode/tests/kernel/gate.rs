@@ -45,15 +45,15 @@ impl Load {
         }
     }
 
-    /// Runs `owner` on this thread while both CPUs send.
-    fn during<T>(&self, reorder: bool, owner: impl FnOnce() -> T) -> T {
+    /// Runs `test` on this thread while both CPUs send.
+    fn run_under_load<T>(&self, reorder: bool, test: impl FnOnce() -> T) -> T {
         std::thread::scope(|scope| {
             let _stop = StopOnDrop(&self.stop);
             for sender in 0..2 {
                 scope.spawn(move || self.hammer(sender, reorder));
             }
             scope.spawn(|| self.progress.collect_acks(&self.leader, &self.stop));
-            owner()
+            test()
         })
     }
 }
@@ -81,7 +81,7 @@ fn with_loaded_follower(test: impl FnOnce(&Load, &mut Endpoint)) {
 fn drain_covers_every_ack() {
     require!(root);
     with_loaded_follower(|load, follower| {
-        let tails = load.during(false, || load.progress.cycle_gate(follower, |view| *view < FREEZES));
+        let tails = load.run_under_load(false, || load.progress.cycle_gate(follower, |view| *view < FREEZES));
         let acked = load.progress.acked();
         assert!(acked.len() as u64 > FREEZES / 10 * 9, "only {} epochs had acks", acked.len());
         load.progress.assert_drained(&tails);
@@ -100,7 +100,7 @@ fn two_appenders_never_overlap() {
         let mut drained = Drained::default();
         follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
         let mut user_appends = 0;
-        load.during(true, || {
+        load.run_under_load(true, || {
             while user_appends < 100 || drained.last < 1000 {
                 let (started, before) = (Instant::now(), (user_appends, drained.last));
                 while (user_appends, drained.last) == before {
@@ -126,7 +126,7 @@ fn two_appenders_never_overlap() {
     });
 }
 
-/// This holds whether the kernel or user space counts (L8).
+/// Covers counting both in the kernel and in user space (L8).
 #[test]
 fn acks_of_earlier_epoch_do_not_count() {
     require!(root);

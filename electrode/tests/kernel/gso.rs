@@ -16,7 +16,7 @@ use electrode::fabric::{Fabric, Family};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::{Endpoint, Round};
 
-/// Neither the first nor the last is the longest.
+/// Payload lengths, of which neither the first nor the last is the longest.
 const LENGTHS: [usize; 5] = [1100, 1301, 1300, 1067, 3];
 
 /// Returns three members whose leader uses GSO.
@@ -51,6 +51,7 @@ fn batch_arrives_as_one_packet() {
         assert_eq!(packets(&fabric, &mut endpoints, &[300; 3]), 3);
 
         let (leader, follower) = (endpoints[0].stats().unwrap(), endpoints[1].stats().unwrap());
+        // `carriers` counts broadcast templates, and `carried` the copies that they request.
         assert_eq!((leader.carriers_lost, leader.kernel(Verdict::Carrier)), (0, leader.carriers));
         assert_eq!(leader.kernel(Verdict::CloneSent), leader.carried);
         assert_eq!(follower.logged_by_user == 0, backend == Backend::Ebpf, "{follower:?}");

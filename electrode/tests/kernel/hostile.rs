@@ -128,6 +128,7 @@ fn forged_acks_do_not_count() {
     });
     let mut restarted = MockPeer::with_socket(peer1.socket.try_clone().unwrap(), 1);
     restarted.origin.incarnation = 2;
+    // The leader drops an ack from an unexpected incarnation.
     expect(&mut leader, Verdict::DropVoteStranger, 1, &|| restarted.ack(to, &prepare, 1));
     expect(&mut leader, Verdict::DropVote, 1, &|| peer1.ack(to, &prepare, 1));
     expect(&mut leader, Verdict::DropVoteRepeated, 3, &|| (0..3).for_each(|_| peer1.ack(to, &prepare, 1)));

@@ -134,7 +134,7 @@ fn orphaned_clsact_filter_becomes_inert() {
     assert_eq!((logged, acks), (2, vec![1, 2]));
     assert!(successor.stats().unwrap().kernel(Verdict::TxAck) > 0);
     drop(successor);
-    assert_eq!(hook_listing(netns), before, "the successor removes its own and no other");
+    assert_eq!(hook_listing(netns), before, "the new endpoint removes only its own filters");
 }
 
 /// An orphaned filter delays recovery, whichever backend the new incarnation uses (D4).
@@ -175,7 +175,7 @@ fn restart_waits_for_orphaned_filter_lease() {
     setups.push((Backend::Ebpf, TcMechanism::Clsact));
     for (backend, tc) in setups {
         let before_ns = open(Backend::Udp(UdpSend::Mmsg), TcMechanism::Auto).now_ns();
-        // The lease is half a second, and began before that. The filter's clock can lag by two ticks of 10 ms.
+        // The wait covers the 500 ms gate lease, plus two 10 ms ticks by which the filter's clock can lag.
         assert!(open(backend, tc).previous_incarnation_expiry_ns() >= before_ns + 520_000_000, "{backend:?}");
     }
 }

@@ -18,7 +18,7 @@ fn native(config: &mut EndpointConfig) {
     (config.backend, config.hook) = (Backend::Ebpf, Hook::Xdp);
 }
 
-/// Ten rounds that every follower acknowledges from the kernel, and a commit that it absorbs.
+/// Runs ten rounds and a commit, and checks that the followers handle them in the kernel.
 fn ten_rounds(fabric: &Fabric, setting: &str) -> Vec<Endpoint> {
     let mut endpoints = group(fabric, N, native);
     assert!(endpoints.iter().all(|e| e.choice().hook == "xdp"));
@@ -102,9 +102,9 @@ fn pass_stub_is_exclusive_and_detaches_on_drop() {
     let port = fabric.port_name(1);
     let attach = |name: &str| fabric.switch().run(|| attach_pass_stub(name)).unwrap();
     let stub = attach(&port).unwrap();
-    let error = attach(&port).err().expect("taken").to_string();
+    let error = attach(&port).err().expect("the hook is in use").to_string();
     assert!(error.contains("another XDP program"), "{error}");
-    let error = attach("port9").err().expect("not there").to_string();
+    let error = attach("port9").err().expect("the interface does not exist").to_string();
     assert!(error.contains("no interface port9") && error.contains("port0"), "{error}");
 
     let leader = MockPeer::new(&fabric, 0);
@@ -113,7 +113,7 @@ fn pass_stub_is_exclusive_and_detaches_on_drop() {
     leader.prepare_ops(to, [1]);
     assert_eq!(leader.acks_up_to(1), [1]);
     drop(stub);
-    let _again = attach(&port).expect("the first one is off");
+    let _again = attach(&port).expect("the first stub is detached");
     leader.prepare(to, &Prepare::op(2));
     assert_eq!(leader.acks_up_to(2), [2]);
 }

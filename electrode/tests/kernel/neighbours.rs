@@ -66,6 +66,7 @@ fn unresolved_peer_does_not_block_others() {
             let expected: &[&[u8]] = if i == dead { &[] } else { &[b"hello", b"two"] };
             assert_eq!(payloads(receiver), expected, "member {i} with {dead} off");
         }
+        // One broadcast template was copied to the two resolved peers.
         assert_eq!((count(&leader, Verdict::Carrier), count(&leader, Verdict::CloneSent)), (1, 2));
     }
 }
@@ -206,7 +207,7 @@ fn source_routing_rule_is_followed() {
     // The gateway does not exist, so the peer's next hop stays unresolved.
     command(netns, &format!("ip route add {peer}/32 via 10.76.0.250 dev eth0 table 100"));
     command(netns, &format!("ip rule add from {own} lookup 100"));
-    wait_until("the rule counts", || leader.reached_by_broadcast() == peers.without(ReplicaId(1)));
+    wait_until("the rule takes effect", || leader.reached_by_broadcast() == peers.without(ReplicaId(1)));
     command(netns, &format!("ip rule del from {own} lookup 100"));
     wait_until("the rule is gone", || leader.reached_by_broadcast() == peers);
 }

@@ -1,5 +1,5 @@
-//! Loss, delay, duplication and reordering by the kernel's own netem, and pacing by fq: not every kernel has them, so
-//! `scripts/kernels` runs this in its guests.
+//! Tests with netem (loss, delay, duplication, reordering) and fq (pacing). Some kernels lack these qdiscs,
+//! so `scripts/kernels` runs the tests in its VMs.
 
 use std::time::{Duration, Instant};
 
@@ -23,10 +23,10 @@ fn payload(op: u64) -> Vec<u8> {
     format!("op {op}").into_bytes()
 }
 
-/// Sends the oldest op that is not committed again, to everybody.
+/// Retransmits `op` to all followers.
 fn resend(leader: &mut Endpoint, op: u64) {
-    let again = round(N, op, op - 1, 1);
-    leader.resend(&again, ReplicaSet::all(N), &payload(op)).unwrap();
+    let retry = round(N, op, op - 1, 1);
+    leader.resend(&retry, ReplicaSet::all(N), &payload(op)).unwrap();
     leader.flush().unwrap();
 }
 
@@ -102,7 +102,7 @@ fn fq_paces_long_messages() {
         command(host.netns(), &format!("tc qdisc replace dev {} root fq", host.interface()));
         assert!(host.netns().run(|| can_pace(sender)).unwrap());
 
-        // 25 ms each.
+        // At this rate, each message takes 25 ms.
         sender.set_pace(std::num::NonZeroU64::new(40_000));
         let (started, mut seen) = (Instant::now(), Recorder::default());
         for number in 0..41 {

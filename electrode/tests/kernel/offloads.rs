@@ -24,7 +24,7 @@ fn ten_rounds(n: usize, family: Family, adjust: impl Fn(&mut EndpointConfig)) ->
     let is_ebpf = endpoints[0].choice().backend == "ebpf";
     let started = Instant::now();
     endpoints[0].send_commit(OpNumber(0), peers).unwrap();
-    while is_ebpf && adjusted(&adjust).broadcast && endpoints[0].reached_by_broadcast() != peers {
+    while is_ebpf && configured_offloads(&adjust).broadcast && endpoints[0].reached_by_broadcast() != peers {
         assert!(started.elapsed() < DEADLINE, "neighbours are not resolved");
         endpoints[0].flush().unwrap();
     }
@@ -50,7 +50,7 @@ fn ten_rounds(n: usize, family: Family, adjust: impl Fn(&mut EndpointConfig)) ->
     endpoints.iter().map(|e| e.stats().unwrap()).collect()
 }
 
-fn adjusted(adjust: &impl Fn(&mut EndpointConfig)) -> Offloads {
+fn configured_offloads(adjust: &impl Fn(&mut EndpointConfig)) -> Offloads {
     let mut config = EndpointConfig::new(vec!["10.0.0.1:1".parse().unwrap()], ReplicaId(0));
     adjust(&mut config);
     config.offloads
@@ -60,6 +60,7 @@ fn adjusted(adjust: &impl Fn(&mut EndpointConfig)) -> Offloads {
 fn all_three_over_ipv4() {
     require!(root);
     let stats = ten_rounds(5, Family::V4, ebpf);
+    // Ten Prepares and the last Commit were sent as broadcast templates.
     assert_eq!(stats[0].kernel(Verdict::Carrier), 11, "{:?}", stats[0]);
     assert_eq!(stats[0].kernel(Verdict::CloneSent), 44);
     for follower in &stats[1..] {
@@ -142,7 +143,7 @@ fn burst_needs_one_ack() {
     }
 }
 
-/// A peer that gets no later Prepare of the burst acknowledges the one that it gets.
+/// An ack is not deferred to a later Prepare of the burst that goes to another peer.
 #[test]
 fn burst_to_different_peers_is_acknowledged_by_each() {
     require!(root);

@@ -84,18 +84,18 @@ fn acknowledged_ops_survive_the_process() {
     let mut pair = Pair::new(Backend::Ebpf);
     let to = pair.follower.local_addr();
     pair.leader.prepare_ops(to, 1..=3);
-    assert_eq!(pair.leader.acks_up_to(3), [1, 2, 3], "at once");
+    assert_eq!(pair.leader.acks_up_to(3), [1, 2, 3], "acknowledged without a poll");
     pair.poll(true).unwrap();
     assert_eq!(pair.stored, [1, 2, 3]);
     pair.leader.prepare_ops(to, 4..=9);
     assert_eq!(pair.leader.acks_up_to(9), [4, 5, 6, 7, 8, 9]);
-    assert!(pair.follower.pin_log(&pair.log()).is_err(), "too late");
+    assert!(pair.follower.pin_log(&pair.log()).is_err(), "pinning fails once the gate has opened");
 
     let (log, fabric, logs) = (pair.log(), pair.fabric, pair.logs);
     drop(pair.follower);
     assert_eq!(recover(&log, 3, View(1)), (vec![], true), "ops of an earlier view are skipped");
     assert_eq!(recover(&log, 3, VIEW), (vec![4, 5, 6, 7, 8, 9], true));
-    assert_eq!(recover(&log, 3, VIEW), (vec![4, 5, 6, 7, 8, 9], true), "until it is removed");
+    assert_eq!(recover(&log, 3, VIEW), (vec![4, 5, 6, 7, 8, 9], true), "recovery is repeatable");
     assert_eq!(recover(&log, 9, VIEW), (vec![], true));
     // The next incarnation pins a new log.
     drop(start(&fabric, &logs, Backend::Ebpf, 9));

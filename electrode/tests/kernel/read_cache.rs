@@ -40,7 +40,7 @@ struct Pair {
 
 impl Pair {
     fn new(fabric: &Fabric, hook: Hook) -> Self {
-        // With only two entries, evictions happen whatever the hash seed.
+        // The read cache (`answers`) has only two entries, so evictions happen whatever the hash seed.
         let mut leader = open(fabric, 2, 0, &|c| (c.backend, c.hook, c.answers) = (Backend::Ebpf, hook, 2));
         leader.gate().lead(View(3), OpNumber(0)).unwrap();
         let client = socket(fabric.host(2), 5555);
@@ -99,10 +99,10 @@ fn check_cache_hits(hook: Hook, family: Family) {
         assert!(pair.misses(&query_message(1, &query)));
         pair.insert(&query_message(1, &query), &response);
         for request in [2, 3] {
-            let again = query_message(request, &query);
+            let repeated = query_message(request, &query);
             assert_eq!(
-                pair.send(&again),
-                Some(response_to(&again, &response)),
+                pair.send(&repeated),
+                Some(response_to(&repeated, &response)),
                 "{hook:?} {}",
                 response.len()
             );

@@ -184,10 +184,10 @@ fn gate_lease_expires_without_polling() {
         leader.prepare_ops(to, [1, 2, 3]);
         let acks = leader.acks_so_far();
         if !leased {
-            assert_eq!(acks, [1, 2, 3], "links go with the process and need no lease");
+            assert_eq!(acks, [1, 2, 3], "links detach on exit and need no lease");
             continue;
         }
-        assert_eq!(acks, [0u64; 0], "neither new ones nor duplicates");
+        assert_eq!(acks, [0u64; 0], "neither new ops nor duplicates are acknowledged");
         assert_eq!(follower.stats().unwrap().kernel(Verdict::PassLease), 3);
         // The Prepares that arrived meanwhile are waiting in the socket.
         seen.until(&mut follower, "the queued ops", |s| s.log.len() == 3);
@@ -235,8 +235,8 @@ fn starved_follower_catches_up() {
         seen[2].poll(starved);
         let next = leader.acked(ReplicaId(2)).0 + 1;
         for op in next..(next + 8).min(OPS + 1) {
-            let again = Round { targets: ReplicaSet::EMPTY.with(ReplicaId(2)), ..round(N, op, 0, 1) };
-            leader.resend(&again, again.targets, &payload(op)).unwrap();
+            let retry = Round { targets: ReplicaSet::EMPTY.with(ReplicaId(2)), ..round(N, op, 0, 1) };
+            leader.resend(&retry, retry.targets, &payload(op)).unwrap();
         }
         seen[0].poll(leader);
     }

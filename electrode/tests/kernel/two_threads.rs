@@ -29,11 +29,13 @@ fn both_threads_send_and_nothing_is_lost_or_doubled() {
         }
 
         let leader = endpoints[0].stats().unwrap();
+        // `carriers` counts broadcast templates, and `carried` the copies that they request.
         assert_eq!((leader.carriers_lost, leader.kernel(Verdict::Carrier)), (0, leader.carriers));
         assert_eq!(leader.kernel(Verdict::CloneSent), leader.carried);
         for follower in &endpoints[1..] {
             let stats = follower.stats().unwrap();
             let by_program = stats.kernel(Verdict::DropLogged) + stats.kernel(Verdict::TxAck);
+            // Each Prepare was received once, by the program or by user space.
             assert_eq!(by_program + stats.heard.prepares, follower.last_op().0, "{stats:?}");
             assert_eq!(stats.kernel(Verdict::TxAckRepeated) + stats.kernel(Verdict::PassGap), 0);
         }

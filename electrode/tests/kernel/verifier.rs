@@ -14,7 +14,7 @@ use electrode_bpf::types::{elec_params, elec_slot_hdr};
 use libbpf_rs::skel::{OpenSkel, SkelBuilder};
 use serde::Deserialize;
 
-/// For any kernel and any compiler.
+/// The limit on verified instructions, for any kernel and compiler.
 const INSTRUCTIONS_MAX: u32 = 50_000;
 
 #[derive(Deserialize)]
@@ -61,7 +61,7 @@ fn load(params: elec_params, worst: &mut BTreeMap<&'static str, u32>) {
     }
 }
 
-/// Every variant that a configuration can ask for: constants decide what is pruned.
+/// Returns the combinations of load-time constants, which determine the code that the verifier prunes.
 fn variants() -> Vec<elec_params> {
     let base = elec_params {
         slots: 64,
@@ -94,7 +94,7 @@ fn variants() -> Vec<elec_params> {
     all
 }
 
-/// Major version of the compiler of the programs, if it is here.
+/// Returns clang's major version, if it is installed.
 fn clang() -> Option<String> {
     let output = Command::new("clang").arg("-dumpversion").output().ok()?;
     Some(String::from_utf8_lossy(&output.stdout).split('.').next()?.trim().to_owned())
@@ -105,7 +105,7 @@ fn verification_cost_is_within_baseline() {
     require!(root);
     let mut worst = BTreeMap::new();
     variants().into_iter().for_each(|params| load(params, &mut worst));
-    // Not `println`: `scripts/kernels` reads it from a test that passes.
+    // `scripts/kernels` parses these lines, and the test harness would capture `println`.
     for (name, instructions) in &worst {
         writeln!(std::io::stderr(), "VERIFIED {name} {instructions}").unwrap();
     }
@@ -116,7 +116,7 @@ fn verification_cost_is_within_baseline() {
         baseline.kernel == format!("{major}.{minor}") && clang().as_deref() == Some(&baseline.clang);
     assert_eq!(worst.len(), baseline.instructions.len());
     for (name, instructions) in worst {
-        assert!(instructions > 0, "the kernel does not tell what {name} took");
+        assert!(instructions > 0, "the kernel reports no instruction count for {name}");
         assert!(instructions <= INSTRUCTIONS_MAX, "{name} takes {instructions}");
         let recorded = baseline.instructions[name];
         assert!(

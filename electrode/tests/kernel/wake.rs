@@ -70,7 +70,7 @@ fn batching_follower_sleeps_until_batch_is_full() {
     seen.poll(&mut follower);
     assert_eq!(seen.log.len(), 19);
     let rang = follower.stats().unwrap().kernel(Verdict::Rang);
-    assert!(rang <= 1, "{rang} bells");
+    assert!(rang <= 1, "the doorbell rang {rang} times");
     // Commits and fewer than ten ops do not wake the follower.
     leader.prepare_ops(to, 21..=25);
     let started = Instant::now();
@@ -78,7 +78,7 @@ fn batching_follower_sleeps_until_batch_is_full() {
         scope.spawn(|| commit(&leader, to, 25));
         follower.wait(Duration::from_millis(200), WakePolicy::Batch(10)).unwrap();
     });
-    assert!(started.elapsed() >= Duration::from_millis(200), "woken for nothing");
+    assert!(started.elapsed() >= Duration::from_millis(200), "spurious wake-up");
     seen.poll(&mut follower);
     assert_eq!((seen.log.len(), seen.commit), (24, 25));
     assert_eq!(follower.stats().unwrap().kernel(Verdict::Rang), rang);

@@ -96,9 +96,9 @@ fn seeds() -> Vec<Vec<u8>> {
     add(&|out| ClientReply { result: b"\x06\x03", ..reply }.encode(out));
     add(&|out| ClientReply { status: ReplyStatus::NotLeader, result: b"", ..reply }.encode(out));
     add(&|out| ClientReply { status: ReplyStatus::Large, result: &large, ..reply }.encode(out));
-    let part =
+    let fragment =
         Fragment { client: 4, request: 1, attempt: 2, total_bytes: 10, offset: 7, asks: true, bytes: b"abc" };
-    add(&|out| part.encode(out));
+    add(&|out| fragment.encode(out));
     add(&|out| FragmentAck { client: 4, request: 1, have: 3 }.encode(out));
     let query = SnapshotRequest { nonce: 9, op: OpNumber(1), oldest: OpNumber(2), offset: 3, bytes: 60 };
     add(&|out| query.encode(out));
@@ -148,7 +148,7 @@ fn run(input: &[u8]) {
             part.encode(&mut written);
             assert!(part.offset as usize + part.bytes.len() <= part.total_bytes as usize);
         }
-        Packet::Have(have) => have.encode(&mut written),
+        Packet::Have(ack) => ack.encode(&mut written),
         Packet::StatusRequest { nonce, bytes } => {
             assert_eq!(bytes, input.len(), "the request size bounds the reply");
             encode_status_request(nonce, bytes, &mut written);

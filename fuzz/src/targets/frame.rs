@@ -85,8 +85,8 @@ fn kernel(flags: u8) -> Kernel {
         let query = Query::of(&cached_query()).expect("a valid query");
         let slot = slots(query.hash(0), 4)[0];
         kernel.answers[slot as usize] = CacheEntry::new(0, &query, &[7; 100]);
-        let caller = ClientHash::new(0, kernel.config.members[1]);
-        kernel.callers[caller.index(4)] = caller.word(0);
+        let client_hash = ClientHash::new(0, kernel.config.members[1]);
+        kernel.callers[client_hash.index(4)] = client_hash.word(0);
         kernel.control.answer_until_ns = 1;
     }
     (0..3).for_each(|member| kernel.control.incarnation[member] = 20 + member as u64);
@@ -189,9 +189,9 @@ fn check_cached_response(before: &Kernel, frame: &[u8], reply: &[u8]) {
     let (_, query) = wire::parse(request.payload(frame)).expect("the request is well-formed");
     let datagram = frame::parse(reply, request.from).expect("the response goes to the sender");
     assert!(datagram.checksum_is_right(reply));
-    let (_, response) = wire::parse(datagram.payload(reply)).expect("the answer is well-formed");
+    let (_, response) = wire::parse(datagram.payload(reply)).expect("the response is well-formed");
     let responses = |query| {
-        before.answers.iter().flatten().filter_map(|answer| answer.respond_to(query)).collect::<Vec<_>>()
+        before.answers.iter().flatten().filter_map(|entry| entry.respond_to(query)).collect::<Vec<_>>()
     };
     if let Some(batch) = ReadBatch::of(query) {
         assert!(response.len() <= query.len(), "no amplification");

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use electrode_replica::node::config::{ClusterConfig, ConfigError};
+use electrode_replica::{ClusterConfig, ConfigError};
 
 use self::next_config::NextConfig;
 use super::backup::{BackupArgs, BackupError, backup};
@@ -17,7 +17,7 @@ use super::connect::{self, ReachError};
 use super::restore::{RestoreArgs, RestoreError, load, restore};
 use crate::store::client::Client;
 use crate::store::session::Group;
-use electrode_replica::node::status_client::{RESPONSE_TIMEOUT, backup_donor};
+use electrode_replica::client::status_client::{RESPONSE_TIMEOUT, backup_donor};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -73,7 +73,7 @@ pub(crate) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
         return Err(AdoptError::SameGroup(into.clone()));
     }
     let cannot_write = |source| ConfigError::Write { path: into.clone(), source };
-    // A wrong path must fail before the backup exists, because that blocks a second attempt.
+    // Fail on a bad path before writing the backup, because an existing backup file blocks a second attempt.
     let pending = (!into.exists()).then(|| NextConfig::create(into)).transpose().map_err(cannot_write)?;
     backup(survivor)?;
     let service = load(&survivor.file)?;

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use electrode::types::OpNumber;
 use electrode_replica::client::copy::CopyError;
-use electrode_replica::node::config::{ClusterConfig, ConfigError};
 use electrode_replica::node::key_file::KeyFileError;
 use electrode_replica::{Backup, BackupError as LibraryError, BackupInfo, BackupSource};
+use electrode_replica::{ClusterConfig, ConfigError};
 
 use super::backup_file::Contents;
 use super::connect::{self, ReachError};

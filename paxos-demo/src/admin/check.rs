@@ -15,7 +15,7 @@ use electrode_replica::node::key_file::{KeyFile, KeyFileError};
 use electrode_replica::{ConfigError, Group};
 
 use super::process::runs_replica;
-use crate::admin::network::{View, view};
+use crate::admin::network::{Reachability, reachability};
 use crate::server::privileges::user_name;
 
 /// How long to wait for IPv6 duplicate address detection (DAD).
@@ -107,7 +107,7 @@ pub(crate) fn check(args: &CheckArgs) -> Result<(), CheckError> {
     }
 
     if local.is_empty() {
-        return Err(if view(&args.config, &config) == View::Open {
+        return Err(if reachability(&args.config, &config) == Reachability::Reachable {
             CheckError::NoMember
         } else {
             CheckError::Lab
@@ -160,14 +160,14 @@ fn describe_backend(local_members: usize, interface: &Interface) -> String {
 }
 
 /// Describes the keys in the key file and which users can read it.
-fn describe_keys(path: &Path, ids: &KeyFile) -> String {
+fn describe_keys(path: &Path, keys: &KeyFile) -> String {
     let metadata = std::fs::metadata(path).ok();
     let owner = metadata.as_ref().map_or_else(|| "its owner".into(), |stat| user_name(stat.uid()));
     if let Some(stat) = metadata.filter(|stat| stat.mode() & 0o040 != 0) {
-        return format!("key file {}: {ids}; {owner} and group {} can read it", path.display(), stat.gid());
+        return format!("key file {}: {keys}; {owner} and group {} can read it", path.display(), stat.gid());
     }
     format!(
-        "key file {}: {ids}; only {owner} can read it, so the replica must run as {owner}",
+        "key file {}: {keys}; only {owner} can read it, so the replica must run as {owner}",
         path.display()
     )
 }

@@ -11,7 +11,7 @@ use super::{AdminError, connect, system_error};
 use crate::exit::{EXIT_DONE, EXIT_NO_KEY};
 use crate::store::client::Client;
 use crate::store::session::Group;
-use electrode_replica::node::config::ClusterConfig;
+use electrode_replica::ClusterConfig;
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure (`status`: a voter does not respond, or `--wait` timed out), 2 usage \
  error, 3 `get` found no such key";

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use electrode::auth::Key;
-use electrode_replica::node::config::ClusterConfig;
+use electrode_replica::ClusterConfig;
 use electrode_replica::node::key_file::{KeyFile, KeyIds};
 
 /// Loads `client_key_file`, if it is set and readable.
@@ -27,11 +27,11 @@ pub(crate) fn print_hint(config: &ClusterConfig) {
     }
 }
 
-/// Reports whether members that hold `members` accept the client key in `path`.
-pub(super) fn check(path: &Path, members: &KeyFile) {
+/// Prints whether the client key in `path` is derived from a key in the members' key file.
+pub(super) fn check(path: &Path, member_keys: &KeyFile) {
     const REMEDY: &str = "`client`, `backup`, `reload` and `stop` need the current client key: derive it with `paxos-demo key client`";
     match KeyFile::load(path).map(|file| file.keys().sends_with().clone()) {
-        Ok(key) if members.keys().for_clients().slots().iter().flatten().any(|known| *known == key) => {
+        Ok(key) if member_keys.keys().for_clients().slots().iter().flatten().any(|known| *known == key) => {
             println!("client key file {}: key {} matches the key file", path.display(), key.id());
         }
         Ok(key) => eprintln!(
@@ -44,14 +44,14 @@ pub(super) fn check(path: &Path, members: &KeyFile) {
 }
 
 /// Returns a suffix for a replica's key IDs that names the encrypting keys. A status has only IDs, so this
-/// covers only the keys in `clients`.
-pub(super) fn encryption(held: &KeyIds, clients: Option<&KeyFile>) -> String {
-    let known = clients.into_iter().flat_map(|file| file.keys().slots()).flatten();
+/// covers only the keys in `client_keys`.
+pub(super) fn encryption_suffix(key_ids: &KeyIds, client_keys: Option<&KeyFile>) -> String {
+    let known = client_keys.into_iter().flat_map(|file| file.keys().slots()).flatten();
     let encrypting: Vec<u32> =
-        known.filter(Key::encrypts).map(|key| key.id()).filter(|id| held.accepts.contains(id)).collect();
+        known.filter(Key::encrypts).map(|key| key.id()).filter(|id| key_ids.accepts.contains(id)).collect();
     match encrypting.first() {
         None => String::new(),
-        Some(_) if encrypting.len() == held.accepts.len() => ", encrypted".into(),
+        Some(_) if encrypting.len() == key_ids.accepts.len() => ", encrypted".into(),
         Some(id) => format!(", key {id} encrypts"),
     }
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use electrode::fabric::FabricError;
 
-use crate::admin::network::{View, view};
+use crate::admin::network::{Reachability, reachability};
 use crate::store::session;
+use electrode_replica::ClusterConfig;
 use electrode_replica::client::membership::Member;
-use electrode_replica::node::config::ClusterConfig;
-use electrode_replica::node::status_client::{RESPONSE_TIMEOUT, StatusClient};
+use electrode_replica::client::status_client::{RESPONSE_TIMEOUT, StatusClient};
 use electrode_replica::{Group, Membership};
 
 /// Short, because replicas of version 0.1.0 never report member addresses.
@@ -45,10 +45,10 @@ pub(crate) fn enter_netns(
     if let Some(netns) = netns {
         return Ok(electrode::fabric::netns::enter_path(netns)?);
     }
-    match view(file, config) {
-        View::Open => Ok(()),
-        View::Elsewhere(netns) => Err(ReachError::Elsewhere { config: file.to_owned(), netns }),
-        View::Gone => {
+    match reachability(file, config) {
+        Reachability::Reachable => Ok(()),
+        Reachability::OtherNamespace(netns) => Err(ReachError::Elsewhere { config: file.to_owned(), netns }),
+        Reachability::Gone => {
             let dir = file.canonicalize().ok().and_then(|file| Some(file.parent()?.to_owned()));
             Err(ReachError::Gone { config: file.to_owned(), dir: dir.unwrap_or_default() })
         }
@@ -70,7 +70,8 @@ pub(super) fn with_members(config: &ClusterConfig) -> (ClusterConfig, Vec<Member
     (config, members)
 }
 
-/// Gives the members that run on this host behind NAT their listen addresses from `file`, for commands that look for their processes.
+/// Replaces the addresses of local members behind NAT with their listen addresses from `file`, so that their
+/// processes can be found.
 pub(super) fn with_listen_addresses(mut config: ClusterConfig, file: &Group) -> ClusterConfig {
     let (mut candidates, mut local) = (config.clone(), Vec::new());
     for id in (0..file.replicas.len() as u8).filter(|id| file.listen_address(*id).is_some()) {

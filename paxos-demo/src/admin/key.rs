@@ -42,7 +42,7 @@ pub enum KeyArgs {
     },
 }
 
-/// Adds the flags that [`KeyArgs`] cannot hold, because it is exhaustive and released.
+/// Adds further flags. New fields in [`KeyArgs`] would break the public API.
 pub(crate) fn augment(command: clap::Command) -> clap::Command {
     let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
     let encrypt = flag("encrypt")

@@ -10,11 +10,11 @@ use std::time::Duration;
 use clap::{ArgMatches, Args, Subcommand};
 use electrode_replica::client::membership::{Change, Member, Membership, MembershipError};
 use electrode_replica::core::status::RoleName;
-use electrode_replica::node::config::{ClusterConfig, ConfigError};
+use electrode_replica::{ClusterConfig, ConfigError};
 
 use super::connect::{self, ReachError};
 use crate::store::client::Client;
-use electrode_replica::node::status_client::{RESPONSE_TIMEOUT, leader, voters};
+use electrode_replica::client::status_client::{RESPONSE_TIMEOUT, leader, voters};
 
 /// Options of `member`.
 #[derive(Debug, Args)]
@@ -84,7 +84,7 @@ pub enum MemberRequestArgs {
     Save,
 }
 
-// `MemberRequestArgs` is exhaustive and released, so later subcommands are added here.
+// Further subcommands. New variants in `MemberRequestArgs` would break the public API.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ExtraRequest {
     /// Remove replica N for good. It gets no more traffic, and its ID and address cannot be used again.
@@ -213,11 +213,11 @@ impl<'a> Operator<'a> {
         connect::enter_netns(args.netns.as_deref(), &args.config, &config)?;
         let mut group = Membership::connect(&config)?.timeout(Duration::from_secs(args.timeout_s));
         let members = group.list()?;
-        // A change waits for minutes, so the hint cannot be left to its error.
-        let mut unanswered = members.iter().all(|member| !member.answers).then(|| config.clone());
+        // A change takes minutes to time out, so print the client key hint with the first progress message.
+        let mut hint_config = members.iter().all(|member| !member.answers).then(|| config.clone());
         let group = group.dry_run(args.dry_run).progress(move |progress| {
             eprintln!("{progress}");
-            if let Some(config) = unanswered.take() {
+            if let Some(config) = hint_config.take() {
                 super::client_key::print_hint(&config);
             }
         });

@@ -1,6 +1,6 @@
 //! The file network.json, which records the network namespaces of a local cluster.
 //!
-//! It lies next to cluster.toml, because the addresses alone do not show that they are valid only inside those namespaces.
+//! It is stored next to cluster.toml, because the addresses alone do not show that they are valid only inside those namespaces.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use electrode_replica::node::config::ClusterConfig;
+use electrode_replica::ClusterConfig;
 
 /// The file name, in the cluster's directory. Like cluster.toml, the file outlives the cluster.
 pub const NAME: &str = "network.json";
@@ -29,24 +29,24 @@ pub struct Network {
 
 /// Whether the addresses in a cluster.toml are reachable from the current namespace.
 #[derive(Debug, PartialEq, Eq)]
-pub enum View {
+pub enum Reachability {
     /// The addresses are not known to belong to another namespace.
-    Open,
+    Reachable,
     /// The addresses are reachable only from this client namespace.
-    Elsewhere(PathBuf),
+    OtherNamespace(PathBuf),
     /// The addresses belonged to namespaces that no longer exist.
     Gone,
 }
 
 /// Returns whether the calling thread can reach the addresses in a cluster.toml.
-pub fn view(file: &Path, config: &ClusterConfig) -> View {
+pub fn reachability(file: &Path, config: &ClusterConfig) -> Reachability {
     let file = file.canonicalize().unwrap_or_else(|_| file.to_owned());
     let read = std::fs::read(file.with_file_name(NAME));
     let Some(network) = read.ok().and_then(|text| serde_json::from_slice::<Network>(&text).ok()) else {
-        return View::Open;
+        return Reachability::Reachable;
     };
     if network.addresses != config.replicas {
-        return View::Open;
+        return Reachability::Reachable;
     }
     let exists = match std::fs::metadata(&network.client_netns) {
         Ok(found) => Some(&found.ino()) == network.namespaces.last(),
@@ -54,11 +54,11 @@ pub fn view(file: &Path, config: &ClusterConfig) -> View {
         Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
     };
     if !exists {
-        return View::Gone;
+        return Reachability::Gone;
     }
     let own = std::fs::metadata("/proc/thread-self/ns/net").map(|own| own.ino());
     match own {
-        Ok(own) if !network.namespaces.contains(&own) => View::Elsewhere(network.client_netns),
-        _ => View::Open,
+        Ok(own) if !network.namespaces.contains(&own) => Reachability::OtherNamespace(network.client_netns),
+        _ => Reachability::Reachable,
     }
 }

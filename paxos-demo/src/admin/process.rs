@@ -20,9 +20,9 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use super::stop::StopError;
 use crate::store::client::Client;
 use crate::store::session::Group;
-use electrode_replica::node::config::ClusterConfig;
-use electrode_replica::node::process::Node;
-use electrode_replica::node::status_client::RESPONSE_TIMEOUT;
+use electrode_replica::ClusterConfig;
+use electrode_replica::client::node_status::Node;
+use electrode_replica::client::status_client::RESPONSE_TIMEOUT;
 
 /// A process that has been verified to be the replica.
 #[derive(Debug)]
@@ -162,7 +162,7 @@ mod tests {
             assert!(!has_socket(Path::new("/proc/self"), other).unwrap(), "{other}");
             assert!(
                 !has_socket(Path::new("/proc/1"), address).unwrap_or(false),
-                "another process of this network"
+                "PID 1 does not own the socket"
             );
         }
     }

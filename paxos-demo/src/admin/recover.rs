@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use electrode_replica::core::LogState;
-use electrode_replica::node::config::{ClusterConfig, ConfigError};
+use electrode_replica::{ClusterConfig, ConfigError};
 use electrode_replica::{Membership, Recovery, RecoveryError};
 
 use super::connect::{self, ReachError};

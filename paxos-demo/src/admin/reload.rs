@@ -14,8 +14,8 @@ use crate::exit::{EXIT_DONE, EXIT_FAILED};
 use crate::server::serve::ServeError;
 use crate::store::client::Client;
 use crate::store::session::Group;
-use electrode_replica::node::process::{Node, Reloads};
-use electrode_replica::node::status_client::RESPONSE_TIMEOUT;
+use electrode_replica::client::node_status::{Node, Reloads};
+use electrode_replica::client::status_client::RESPONSE_TIMEOUT;
 
 /// Allows time for host name resolution.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
+use electrode_replica::ConfigError;
 use electrode_replica::core::service::Service;
 use electrode_replica::core::snapshot::SnapshotError;
-use electrode_replica::node::config::ConfigError;
 use electrode_replica::{Call, RawClient, Reason, WriteError};
 
 use super::backup_file::Contents;
@@ -60,6 +60,7 @@ pub enum RestoreError {
     /// The group already has keys.
     #[error("the group has {0} keys; restore into a new group, or add the backup's keys with --merge")]
     NotEmpty(i64),
+    /// The query for the group's key count failed.
     #[error(transparent)]
     NotAsked(#[from] Reason),
     /// A write failed. Repeating the restore is safe.
@@ -68,6 +69,7 @@ pub enum RestoreError {
     /// The store refused a key.
     #[error("{written} of {keys} keys were written, then the store refused one: {outcome}")]
     Refused { written: usize, keys: usize, outcome: String },
+    /// A command cannot be encoded, or a response cannot be decoded.
     #[error(transparent)]
     Answer(#[from] CommandError),
 }

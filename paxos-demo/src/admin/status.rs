@@ -7,12 +7,12 @@ use clap::ValueEnum;
 use super::{AdminError, client_key, system_error};
 use crate::exit::{EXIT_DONE, EXIT_FAILED};
 use crate::store::client::Client;
+use electrode_replica::ClusterConfig;
 use electrode_replica::client::membership::Member;
+use electrode_replica::client::node_status::NodeStatus;
+use electrode_replica::client::status_client::{RESPONSE_TIMEOUT, voters};
 use electrode_replica::core::status::{RoleName, Status};
-use electrode_replica::node::config::ClusterConfig;
-use electrode_replica::node::process::NodeStatus;
 use electrode_replica::node::safe_to_stop::StopCheck;
-use electrode_replica::node::status_client::{RESPONSE_TIMEOUT, voters};
 
 const DEFAULT_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often addresses are refreshed during a wait, because a member may restart at another address.
@@ -132,7 +132,10 @@ fn print(statuses: &[Option<NodeStatus>], config: &ClusterConfig, members: &[Mem
             node.backend,
             node.hook,
             node.keys.as_ref().map_or_else(String::new, |keys| {
-                format!(", authenticated: {keys}{}", client_key::encryption(keys, client_keys.as_ref()))
+                format!(
+                    ", authenticated: {keys}{}",
+                    client_key::encryption_suffix(keys, client_keys.as_ref())
+                )
             }),
             node.bypassed.as_ref().map_or_else(String::new, |why| format!(", fast path bypassed: {why}")),
             members

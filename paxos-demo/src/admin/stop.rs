@@ -12,9 +12,9 @@ use super::process::ReplicaProcess;
 use super::{AdminError, connect, system_error};
 use crate::server::serve::ServeError;
 use crate::store::session::Group;
-use electrode_replica::node::config::Durability;
+use electrode_replica::Durability;
+use electrode_replica::client::status_client::{StatusClient, voters};
 use electrode_replica::node::safe_to_stop::{StopCheck, has_quorum_without};
-use electrode_replica::node::status_client::{StatusClient, voters};
 
 /// How long the other replicas have to prove that they are up to date. Under load, a single poll usually
 /// finds one slightly behind.

@@ -18,9 +18,12 @@ use crate::server::log;
 use crate::server::serve::{self, ServeError};
 use crate::store::client::ClientError;
 use crate::store::session::RequestError;
-use electrode_replica::node::config::ConfigError;
+use electrode_replica::ConfigError;
 use electrode_replica::node::key_file::KeyFileError;
 use electrode_replica::{MembershipError, Reason, RecoveryError};
+
+#[doc(hidden)]
+pub use crate::compat::renamed::cli_commands::*;
 
 /// An error of any subcommand. The message is meant for users.
 #[derive(Debug, thiserror::Error)]
@@ -90,7 +93,7 @@ pub fn run(command: Command) -> Result<u8, CommandError> {
 }
 
 /// Like [`run`], but prints the error and returns its exit code.
-pub fn run_and_say(command: Command) -> u8 {
+pub fn run_and_report(command: Command) -> u8 {
     execute(command, None)
 }
 
@@ -157,7 +160,7 @@ fn exit_code(result: Result<u8, impl std::fmt::Display>, log: Option<log::LogFor
     }
 }
 
-/// Runs a subcommand. `extra` has the options that its released, exhaustive argument type cannot hold.
+/// Runs a subcommand. `extra` has the options that cannot be added to its argument type without breaking the public API.
 fn dispatch(command: Command, extra: Option<&ArgMatches>) -> Result<u8, CommandError> {
     let flag = |name: &str| extra.is_some_and(|extra| extra.get_flag(name));
     // The other commands keep the default signal action or install their own handlers.

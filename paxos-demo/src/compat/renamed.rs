@@ -29,6 +29,7 @@ pub(crate) mod lab_soak {
 
 #[cfg(not(electrode_server))]
 pub(crate) mod soak_leaks {
+    pub use crate::lab::soak::leaks::can_check_memory as memory_is_judged;
     pub use crate::lab::soak::leaks::find_leaks as judge;
 }
 
@@ -56,6 +57,14 @@ pub(crate) mod redis_listeners {
 
 pub(crate) mod redis_remote {
     pub use crate::redis::remote::ReplyBudget as Room;
+}
+
+pub(crate) mod cli_commands {
+    pub use crate::cli::commands::run_and_report as run_and_say;
+}
+
+pub(crate) mod server_privileges {
+    pub use crate::server::privileges::chown_to_user as give_to;
 }
 
 #[cfg(not(electrode_server))]
@@ -90,12 +99,15 @@ impl crate::lab::cluster::process::ReplicaProcess {
 #[doc(hidden)]
 #[rustfmt::skip]
 impl Client {
+    pub fn take_status(&mut self, status: Option<electrode_replica::client::node_status::NodeStatus>) { self.set_status(status) }
     pub fn is_let_in(&self) -> bool { self.is_authenticated() }
 }
 
 #[doc(hidden)]
 #[rustfmt::skip]
 impl Pipeline {
+    pub fn answered(&mut self, reply: &crate::redis::wire::Reply, protocol: crate::redis::wire::Protocol) { self.push_reply(reply, protocol) }
+    pub fn written(&mut self) { self.release_budget() }
     pub async fn ask(&mut self, command: &Command<'_>) -> Result<Vec<u8>, Refusal> { self.request(command).await }
     pub fn holds_room(&self) -> bool { self.holds_budget() }
 }
@@ -112,4 +124,35 @@ impl Remote {
 #[rustfmt::skip]
 impl crate::simulate::scenario::Scenario {
     pub fn tell(&self, seed: u64, bugs: electrode_replica::core::plant::Plants) -> electrode_replica::simulate::scenario::ScenarioResult { self.run(seed, bugs) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl crate::redis::passwords::Passwords {
+    pub fn has(&self, candidate: &[u8]) -> Result<bool, crate::redis::passwords::PasswordError> { self.verify(candidate) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl crate::redis::wire::Progress {
+    pub fn of_arguments(bytes_max: usize) -> Self { Self::with_argument_limit(bytes_max) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl crate::redis::scripts::Scripts {
+    pub fn forget(&self) { self.clear() }
+    pub fn keep(&self, source: &[u8]) -> (String, std::sync::Arc<[u8]>) { self.add(source) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl crate::redis::wire::Excess {
+    pub fn pass(&mut self, input: &[u8]) -> Result<(usize, bool), crate::redis::wire::ProtocolError> { self.skip(input) }
+}
+
+#[doc(hidden)]
+#[rustfmt::skip]
+impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin> crate::redis::connection::Connection<S> {
+    pub fn with_arguments_of(self, bytes_max: usize) -> Self { self.with_argument_limit(bytes_max) }
 }

@@ -36,7 +36,7 @@ use crate::lab::testbed::{LinkArgs, Testbed};
 use crate::lab::workload::LoadError;
 use crate::server::choices::BackendChoice;
 use crate::store::VALUE_BYTES_MAX;
-use electrode_replica::node::config::Durability;
+use electrode_replica::Durability;
 
 /// An error of a benchmark.
 #[derive(Debug, thiserror::Error)]
@@ -120,7 +120,7 @@ pub(super) fn appendix(runs: &[(String, Traffic)], links: &LinkArgs, disk: Optio
     lines.join("\n")
 }
 
-/// Returns the data of [`appendix`] as JSON fields, because the released report type cannot gain any.
+/// Returns the data of [`appendix`] as extra JSON fields, because new fields in [`Report`] would break the public API.
 /// `traffic` has one entry per run.
 pub(super) fn json_fields(
     traffic: &[Traffic],

@@ -43,10 +43,10 @@ use crate::server::choices::BackendChoice;
 use crate::server::privileges;
 use crate::store::client::{Client, open_socket};
 use crate::store::session::Group;
+use electrode_replica::client::node_status::NodeStatus;
 use electrode_replica::core::status::RoleName;
-use electrode_replica::node::config::{ClusterConfig, Durability};
 use electrode_replica::node::key_file::edit;
-use electrode_replica::node::process::NodeStatus;
+use electrode_replica::{ClusterConfig, Durability};
 
 /// The replicas' port on their virtual hosts. Groups that share hosts use consecutive ports.
 const PORT: u16 = 7100;
@@ -166,7 +166,7 @@ impl Cluster {
         if spec.authenticated && !key_file.exists() {
             edit::apply_step(&key_file, edit::Step::New)?;
             if let Some(user) = &spec.user {
-                privileges::give_to(user, &key_file)?;
+                privileges::chown_to_user(user, &key_file)?;
             }
         }
         let replicas = (0..spec.replicas).map(|_| None).collect();
@@ -193,7 +193,7 @@ impl Cluster {
     fn spawn(&mut self, id: usize) -> Result<(), ClusterError> {
         let data_dir = data_dir(self.dir.path(), id);
         match (std::fs::create_dir(&data_dir), &self.spec.user) {
-            (Ok(()), Some(user)) => privileges::give_to(user, &data_dir)?,
+            (Ok(()), Some(user)) => privileges::chown_to_user(user, &data_dir)?,
             (Ok(()), None) => {}
             // An existing directory keeps its owner. A replica that cannot use it reports that itself.
             (Err(error), _) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
@@ -237,7 +237,7 @@ impl Cluster {
         self.dir.path().join(format!("replica-{id}.log"))
     }
 
-    /// Waits until every replica is in normal operation in one view, or one of them dies.
+    /// Waits until every replica is in normal operation. Fails if one exits.
     pub fn await_ready(&mut self, timeout: Duration, stop: &Stop) -> Result<(), ClusterError> {
         let start = Instant::now();
         let mut client = self.client()?;

@@ -18,8 +18,8 @@ use crate::lab::cluster::{Cluster, ClusterError, Spec};
 use crate::lab::runner::{self, Results};
 use crate::lab::stop::Stop;
 use crate::lab::workload::Load;
+use electrode_replica::client::node_status::NodeStatus;
 use electrode_replica::core::status::RoleName;
-use electrode_replica::node::process::NodeStatus;
 
 /// How long a group may take to recover. It normally needs about a second.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -61,7 +61,7 @@ pub struct FailoverReport {
     pub client_ms: Waits,
 }
 
-/// Percentiles in milliseconds.
+/// Percentiles of the downtime, in milliseconds.
 #[derive(Copy, Clone, Debug, PartialEq, Serialize)]
 pub struct Waits {
     pub p50: f64,

@@ -1,8 +1,8 @@
 //! Test data that the lab's unit tests share.
 
+use electrode_replica::client::node_status::NodeStatus;
 use electrode_replica::core::status::RoleName;
 use electrode_replica::node::config::OffloadChoice;
-use electrode_replica::node::process::NodeStatus;
 
 use super::report::{Host, Latency, Run, Setting};
 

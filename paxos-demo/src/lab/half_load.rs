@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use electrode_replica::node::process::NodeStatus;
+use electrode_replica::client::node_status::NodeStatus;
 
 use super::bench::BenchError;
 use super::bench::progress::Progress;

@@ -23,9 +23,9 @@ use crate::lab::workload::{self, Control, LoadError, Phase};
 use crate::store::client::{Client, ClientError, open_socket};
 use crate::store::session::{Group, random_id};
 use crate::store::{Command, Strings};
-use electrode_replica::node::config::{ClusterConfig, ConfigError};
+use electrode_replica::client::status_client::{leader, voters};
 use electrode_replica::node::key_file::KeyFileError;
-use electrode_replica::node::status_client::{leader, voters};
+use electrode_replica::{ClusterConfig, ConfigError};
 
 /// The prefix of the generator's keys.
 pub const PREFIX: &str = "electrode-load:";
@@ -94,7 +94,7 @@ pub fn run(args: &LoadArgs, stop: &Stop) -> Result<u8, LoadRunError> {
 
 fn merge(paths: &[PathBuf]) -> Result<LoadReport, BenchError> {
     LoadReport::join(&bench::read_reports(paths, LoadReport::from_json)?)
-        .map_err(|(part, reason)| BenchError::Report { path: paths[part].clone(), reason })
+        .map_err(|(index, reason)| BenchError::Report { path: paths[index].clone(), reason })
 }
 
 fn run_all(args: &LoadArgs, start: Option<Instant>, stop: &Stop) -> Result<LoadReport, LoadRunError> {

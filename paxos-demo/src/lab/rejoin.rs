@@ -21,10 +21,10 @@ use crate::lab::stop::Stop;
 use crate::lab::testbed::RejoinOptions;
 use crate::store::Strings;
 use crate::store::command::Command;
+use electrode_replica::Durability;
+use electrode_replica::client::node_status::NodeStatus;
+use electrode_replica::client::status_client::leader;
 use electrode_replica::core::status::RoleName;
-use electrode_replica::node::config::Durability;
-use electrode_replica::node::process::NodeStatus;
-use electrode_replica::node::status_client::leader;
 
 /// The size of the values that fill the store.
 const VALUE_BYTES: usize = 1000;
@@ -218,7 +218,7 @@ fn follower(cluster: &Cluster) -> Result<(usize, u64), BenchError> {
 struct CatchUpTarget(Option<u64>);
 
 impl CatchUpTarget {
-    /// Takes the follower's applied op and the leader's commit number from one poll.
+    /// Returns whether the follower has applied the previous poll's commit number, and records the current one.
     fn is_reached(&mut self, applied: Option<u64>, commit: Option<u64>) -> bool {
         let target = std::mem::replace(&mut self.0, commit).or(commit);
         target.is_some() && applied >= target
@@ -273,16 +273,24 @@ fn idle_text(report: &RejoinReport) -> String {
 fn text(report: &RejoinReport) -> String {
     let ratio = |rejoin: &Rejoin| rejoin.meanwhile_us.p99 / rejoin.before_us.p99.max(0.1);
     let row = |rejoin: &Rejoin| {
-        let Rejoin { before_us, meanwhile_us, usual_p99_us, seconds, leader_mb, errors, .. } = rejoin;
+        let Rejoin {
+            before_us,
+            meanwhile_us: during_us,
+            usual_p99_us: median_p99_us,
+            seconds,
+            leader_mb,
+            errors,
+            ..
+        } = rejoin;
         vec![
             short(before_us.p50),
-            short(meanwhile_us.p50),
+            short(during_us.p50),
             short(before_us.p99),
-            short(meanwhile_us.p99),
+            short(during_us.p99),
             format!("x{:.2}", ratio(rejoin)),
-            short(usual_p99_us[0]),
-            short(usual_p99_us[1]),
-            short(meanwhile_us.max),
+            short(median_p99_us[0]),
+            short(median_p99_us[1]),
+            short(during_us.max),
             format!("{seconds:.1}"),
             format!("{} to {}", leader_mb.0, leader_mb.1),
             errors.to_string(),

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::workload::{Load, Outcome};
 use crate::server::choices::BackendChoice;
+use electrode_replica::client::node_status::Node;
 use electrode_replica::node::config::{Batching, Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT, OffloadChoice};
-use electrode_replica::node::process::Node;
 
 pub use self::pairs::{Pairs, Repeat};
 pub use self::summary::{Series, Summary, name, series, summarise};
@@ -42,7 +42,7 @@ pub struct Host {
     pub cpus: usize,
     /// Ingress hook of the eBPF runs; empty if there were none.
     pub hook: String,
-    /// The network: `bridge` or `loopback`.
+    /// The network: `bridge` or `loopback`, or `network` in a report of `load`.
     pub fabric: String,
     /// The measured commit, with the suffix `-dirty` if the tree had changes. Empty if unknown.
     pub commit: String,
@@ -161,8 +161,16 @@ impl Default for Setting {
 
 impl Setting {
     pub(super) fn load(&self) -> Load {
-        let Self { clients, payload_bytes, rate_rps, reads, apart, keys, .. } = *self;
-        Load { clients, payload_bytes, rate: rate_rps.map(f64::from), reads, apart, together: 1, keys }
+        let Self { clients, payload_bytes, rate_rps, reads, apart: no_gso, keys, .. } = *self;
+        Load {
+            clients,
+            payload_bytes,
+            rate: rate_rps.map(f64::from),
+            reads,
+            apart: no_gso,
+            together: 1,
+            keys,
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use serde::Serialize;
 
 use self::accounting::{Equation, balance};
 use self::cut::Cut;
-use self::leaks::{MEMORY_SECONDS_MIN, Series, find_leaks, memory_is_judged};
+use self::leaks::{MEMORY_SECONDS_MIN, Series, can_check_memory, find_leaks};
 use self::leftovers::Resources;
 use self::sample::Usage;
 use crate::lab::args::SoakArgs;
@@ -46,6 +46,7 @@ const PAYLOAD_BYTES: usize = 64;
 pub struct Sample {
     /// Seconds since the load began.
     pub seconds: f64,
+    /// The resource usage.
     #[serde(flatten)]
     pub holding: Usage,
 }
@@ -108,11 +109,11 @@ fn describe_usage(id: usize, samples: &[Sample]) -> String {
     let end = samples.last().map_or(0.0, |last| last.seconds);
     let after = samples.iter().find(|sample| sample.seconds > end / 4.0);
     let describe = |sample: Option<&Sample>| {
-        sample.map_or_else(String::new, |Sample { holding: h, .. }| {
-            let (maps, programs, links) = (h.maps.len(), h.programs.len(), h.links.len());
+        sample.map_or_else(String::new, |Sample { holding: usage, .. }| {
+            let (maps, programs, links) = (usage.maps.len(), usage.programs.len(), usage.links.len());
             format!(
                 "{} KiB, {} descriptors, {} threads, BPF: {maps} maps, {programs} programs, {links} links",
-                h.resident_kib, h.descriptors, h.threads
+                usage.resident_kib, usage.descriptors, usage.threads
             )
         })
     };
@@ -183,11 +184,12 @@ pub fn close(
     }
 
     let seconds = round(outcome.seconds, 3);
-    let memory_judged = series.iter().all(memory_is_judged);
+    let memory_checked = series.iter().all(can_check_memory);
     let mut final_usage = final_usage.into_iter();
     let samples = |series: Series| {
         let all = series.into_iter().chain(final_usage.next().map(|end| (outcome.seconds, end)));
-        all.map(|(seconds, holding)| Sample { seconds: round(seconds, 2), holding }).collect()
+        all.map(|(seconds, sampled_usage)| Sample { seconds: round(seconds, 2), holding: sampled_usage })
+            .collect()
     };
     Ok(SoakReport {
         schema: 1,
@@ -202,7 +204,7 @@ pub fn close(
         errors: outcome.errors,
         held: series.into_iter().map(samples).collect(),
         equations,
-        memory_judged,
+        memory_judged: memory_checked,
         findings,
     })
 }

@@ -1,4 +1,5 @@
-//! Options that `bench`, `cluster` and `rejoin` gained after their exhaustive argument types were released.
+//! Further options of `bench`, `cluster` and `rejoin`, such as emulated links. New fields in their argument
+//! types would break the public API.
 
 use std::fmt;
 use std::ops::RangeInclusive;

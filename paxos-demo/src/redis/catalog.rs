@@ -84,9 +84,9 @@ commands! {
     "exists", 1..=ANY, All, Store(|a| Ok((C::Exists { keys: Strings::new(a) }, Shape::Integer)));
     "touch", 1..=ANY, All, Store(|a| Ok((C::Exists { keys: Strings::new(a) }, Shape::Integer)));
     "type", 1..=1, First, Store(|a| Ok((C::Exists { keys: Strings::new(a) }, Shape::Type)));
-    "rename", 2..=2, Two, Composed(composed::rename);
-    "renamenx", 2..=2, Two, Composed(composed::renamenx);
-    "copy", 2..=ANY, Two, Composed(composed::copy);
+    "rename", 2..=2, FirstTwo, Composed(composed::rename);
+    "renamenx", 2..=2, FirstTwo, Composed(composed::renamenx);
+    "copy", 2..=ANY, FirstTwo, Composed(composed::copy);
     "memory", 1..=ANY, Second, Composed(composed::memory);
 
     "scan", 1..=ANY, No, Store(|a| Ok((options::scan(a[0], &a[1..])?, Shape::Keys)));

@@ -45,7 +45,7 @@ pub const UNSENT_BYTES: u32 = 64 * 1024;
 /// How long a closing connection discards input, and how much of it.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 const LINGER_BYTES: u64 = 16 << 20;
-/// Replies that may collect for the requests that were running when a pipeline was refused.
+/// The limit on unwritten replies, which accumulate for the requests that were running when a pipeline was refused.
 const STUCK_OUTPUT_BYTES_MAX: usize = 4 << 20;
 /// No command has a longer name.
 const NAME_BYTES_MAX: usize = 64;
@@ -141,8 +141,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Limits the size of each argument.
     #[must_use]
-    pub fn with_arguments_of(self, bytes_max: usize) -> Self {
-        Self { progress: Progress::of_arguments(bytes_max), ..self }
+    pub fn with_argument_limit(self, bytes_max: usize) -> Self {
+        Self { progress: Progress::with_argument_limit(bytes_max), ..self }
     }
 
     /// Enables busy-polling on the socket.
@@ -222,7 +222,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 break Processed::All;
             }
             if let Some(excess) = &mut self.excess {
-                match excess.pass(&input[consumed..]) {
+                match excess.skip(&input[consumed..]) {
                     Ok((skipped, is_complete)) => {
                         consumed += skipped;
                         if !is_complete {
@@ -265,7 +265,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     self.transaction.iter_mut().for_each(Transaction::abort);
                     let error = ProtocolError::TooLong(length, excess.clone());
                     self.excess = Some(excess);
-                    self.pipeline.answered(&Reply::Error(format!("ERR {error}")), self.client.protocol);
+                    self.pipeline.push_reply(&Reply::Error(format!("ERR {error}")), self.client.protocol);
                 }
                 Err(error) => break self.protocol_error(&error),
             }
@@ -280,7 +280,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     fn protocol_error(&mut self, error: &ProtocolError) -> Processed {
         let reply = Reply::Error(format!("ERR Protocol error: {error}"));
-        self.pipeline.answered(&reply, self.client.protocol);
+        self.pipeline.push_reply(&reply, self.client.protocol);
         Processed::Close
     }
 
@@ -296,7 +296,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.client.count_errors(errors);
         if is_urgent {
             self.write().await?;
-            self.pipeline.written();
+            self.pipeline.release_budget();
         }
         Ok(())
     }

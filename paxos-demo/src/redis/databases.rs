@@ -58,7 +58,7 @@ pub enum KeyPositions {
     No,
     First,
     Second,
-    Two,
+    FirstTwo,
     All,
     /// Keys and values alternate.
     Pairs,
@@ -70,7 +70,7 @@ impl KeyPositions {
             Self::No => false,
             Self::First => index == 0,
             Self::Second => index == 1,
-            Self::Two => index < 2,
+            Self::FirstTwo => index < 2,
             Self::All => true,
             Self::Pairs => index.is_multiple_of(2),
         }

@@ -67,7 +67,7 @@ pub(super) fn render(
         requested.is_empty()
             || requested.iter().any(|requested| {
                 let all = [name, "default", "all", "everything"];
-                all.iter().any(|text_field| requested.eq_ignore_ascii_case(text_field.as_bytes()))
+                all.iter().any(|section| requested.eq_ignore_ascii_case(section.as_bytes()))
             })
     };
     let number_field = |name: &str, value: u64| format!("{name}:{value}");

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use electrode_replica::client::node_status::NodeStatus;
 use electrode_replica::core::status::Status;
-use electrode_replica::node::process::NodeStatus;
 
 /// Uses the error code of a Redis replica that has lost its master.
 const NOT_SERVING: &str =
@@ -123,7 +123,7 @@ impl Client {
     }
 
     /// Records the replica's status, or `None` if it did not respond.
-    pub fn take_status(&mut self, status: Option<NodeStatus>) {
+    pub fn set_status(&mut self, status: Option<NodeStatus>) {
         let is_serving = status.as_ref().is_some_and(|status| !status.node.cut_off);
         *self.shared.last_status() = Some((Instant::now(), is_serving));
         self.status = status.map(|status| status.replica);
@@ -251,7 +251,7 @@ impl Client {
 
     /// As in Redis, any password is accepted if none is configured.
     fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Result<Reply, Refusal> {
-        let is_valid = self.shared.passwords.has(password);
+        let is_valid = self.shared.passwords.verify(password);
         if !is_valid.map_err(|error| Refusal::formatted(format!("ERR {error}")))? || user != USER {
             return Err(Refusal::Plain("WRONGPASS invalid username-password pair or user is disabled."));
         }

@@ -83,7 +83,7 @@ pub async fn execute_all(
 }
 
 fn check_limits(attempt: &Attempt, discovery_runs: u32) -> Result<(), Refusal> {
-    let Attempt { needs, conflicts, since, .. } = attempt;
+    let Attempt { needs, conflicts, started: since, .. } = attempt;
     let runs_max = if since.elapsed() > RETRY_TIME { SLOW_CONFLICTS_MAX } else { DISCOVERY_RUNS_MAX };
     if needs.keys.len() > KEYS_MAX {
         Err(Refusal::limit_exceeded(format_args!("read or delete {KEYS_MAX} keys")))

@@ -83,7 +83,7 @@ impl Passwords {
     }
 
     /// Checks a password. The time that this takes reveals only the passwords' lengths.
-    pub fn has(&self, candidate: &[u8]) -> Result<bool, PasswordError> {
+    pub fn verify(&self, candidate: &[u8]) -> Result<bool, PasswordError> {
         let Some(path) = &self.path else { return Ok(true) };
         let lines = self.read_and_warn(path)?;
         let matches = |line: &[u8]| {
@@ -157,12 +157,15 @@ mod tests {
             save(text.as_bytes());
             let passwords = Passwords::in_file(&path).unwrap();
             let accepted = [&b"one"[..], b"two", b"", b"on", b"one\n", b"One"]
-                .map(|password| passwords.has(password).unwrap());
+                .map(|password| passwords.verify(password).unwrap());
             assert_eq!(accepted, [true, true, false, false, false, false], "{text:?}");
         }
         let passwords = Passwords::in_file(&path).unwrap();
         save(b"three");
-        assert!(passwords.has(b"three").unwrap() && !passwords.has(b"one").unwrap(), "changes apply at once");
+        assert!(
+            passwords.verify(b"three").unwrap() && !passwords.verify(b"one").unwrap(),
+            "changes apply at once"
+        );
 
         for (bytes, expected) in [
             (&b"\n\n"[..], "contains no password"),
@@ -174,13 +177,13 @@ mod tests {
             save(bytes);
             let error = Passwords::in_file(&path).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
-            assert!(passwords.has(b"one").is_err());
+            assert!(passwords.verify(b"one").is_err());
         }
         save(b"one");
         set_permissions(&path, Permissions::from_mode(0o440)).unwrap();
         assert!(Passwords::in_file(&path).is_ok());
         set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
         assert!(Passwords::in_file(&path).unwrap_err().to_string().contains("mode 0644"));
-        assert!(Passwords::default().has(b"any").unwrap());
+        assert!(Passwords::default().verify(b"any").unwrap());
     }
 }

@@ -21,8 +21,8 @@ use crate::store::{
 };
 use electrode::abi;
 use electrode_replica::RequestKind;
+use electrode_replica::client::node_status::NodeStatus;
 use electrode_replica::client::session::Commands;
-use electrode_replica::node::process::NodeStatus;
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -99,7 +99,7 @@ impl Pipeline {
     }
 
     /// Queues the reply to a request that was answered locally.
-    pub fn answered(&mut self, reply: &Reply, protocol: Protocol) {
+    pub fn push_reply(&mut self, reply: &Reply, protocol: Protocol) {
         self.note_error(reply);
         let start = self.replies.len();
         write_reply(reply, protocol, &mut self.replies);
@@ -180,7 +180,8 @@ impl Pipeline {
         self.remote.request(bytes).await.map_err(|error| Refusal::formatted(error_text(&error)))
     }
 
-    /// Whether the group takes a [`ScriptCommand`]. This tries a read, because the refusal of a write can stay in doubt until its timeout.
+    /// Returns whether the group supports [`ScriptCommand`]. This probes with a read, because a rejected
+    /// write's outcome can stay unknown until its timeout.
     pub(super) async fn has_version_3(&mut self) -> Result<bool, Refusal> {
         match self.request_encoded(&ScriptCommand::Source { sha: [0; 40] }.encoded()?).await {
             Err(refusal) if refusal.starts_with(TOO_NEW) => Ok(false),
@@ -192,7 +193,7 @@ impl Pipeline {
         &self.remote.client
     }
 
-    /// Names the other clients that wait for the next requests.
+    /// Sets the other clients on whose behalf the next requests are sent.
     pub(super) fn share_with(&mut self, others: Vec<Presence>) {
         self.remote.other_clients = others;
     }
@@ -239,7 +240,7 @@ impl Pipeline {
         sizes.iter().map(|value| size(value.unwrap_or_default())).collect()
     }
 
-    /// Returns whether a reply holds part of the shared budget, which [`Self::written`] releases.
+    /// Returns whether a reply holds part of the shared budget, which [`Self::release_budget`] releases.
     pub fn holds_budget(&self) -> bool {
         self.remote.holds_budget()
     }
@@ -249,7 +250,7 @@ impl Pipeline {
     }
 
     /// Releases the budget after all replies have been written.
-    pub fn written(&mut self) {
+    pub fn release_budget(&mut self) {
         self.remote.release();
     }
 
@@ -361,7 +362,7 @@ mod tests {
     use super::*;
     use crate::redis::remote::ReplyBudget;
     use crate::store::session::Group;
-    use electrode_replica::node::config::ClusterConfig;
+    use electrode_replica::ClusterConfig;
     use std::sync::Arc;
 
     #[test]
@@ -371,7 +372,7 @@ mod tests {
             let group = Group::new(&ClusterConfig::new(1, vec![([127, 0, 0, 1], 1).into()]));
             let remote = Remote::open(Arc::new(group), 0, ReplyBudget::default()).await.unwrap();
             let mut pipeline = Pipeline::new(remote);
-            pipeline.answered(&Reply::Bulk(vec![0; 1 << 20]), Protocol::Resp2);
+            pipeline.push_reply(&Reply::Bulk(vec![0; 1 << 20]), Protocol::Resp2);
             let mut output = Vec::new();
             assert!(!pipeline.run(Protocol::Resp2, &mut output).await);
             assert!(output.len() > 1 << 20);

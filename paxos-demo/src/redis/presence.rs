@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-/// A client that closes only its sending side looks the same, and still expects replies. A healthy group responds within this time.
+/// The wait before checking for a disconnect, because a half-closed client looks disconnected but still
+/// expects replies. A healthy group responds sooner.
 const STALLED_AFTER: Duration = Duration::from_millis(500);
 
 /// A handle for checking whether a client is still connected. The default never reports a disconnect.
@@ -19,14 +20,14 @@ impl Presence {
     }
 
     /// Whether to abandon a request that has waited this long. After that, all requests of the connection are abandoned.
-    pub fn has_left(&self, waited: Duration) -> bool {
-        let Some((socket, has_left)) = self.0.as_deref() else { return false };
+    pub fn is_disconnected(&self, waited: Duration) -> bool {
+        let Some((socket, is_disconnected)) = self.0.as_deref() else { return false };
         if waited >= STALLED_AFTER {
             // Unlike a read, this sees the end of the stream behind pipelined requests, and below TLS.
             let mut poll = libc::pollfd { fd: *socket, events: libc::POLLRDHUP, revents: 0 };
             // SAFETY: the pointer refers to one valid `pollfd`.
-            has_left.fetch_or(unsafe { libc::poll(&raw mut poll, 1, 0) } > 0, Relaxed);
+            is_disconnected.fetch_or(unsafe { libc::poll(&raw mut poll, 1, 0) } > 0, Relaxed);
         }
-        has_left.load(Relaxed)
+        is_disconnected.load(Relaxed)
     }
 }

@@ -13,10 +13,10 @@ use super::presence::Presence;
 use crate::store::KvStore;
 use crate::store::session::{Group, RequestError, Session, Step, random_id};
 use electrode_replica::RequestKind;
+use electrode_replica::client::node_status::NodeStatus;
 use electrode_replica::client::session::Commands;
 use electrode_replica::client::socket::{is_transient, open_socket};
 use electrode_replica::node::local::{LocalClient, LocalTransport};
-use electrode_replica::node::process::NodeStatus;
 use electrode_replica::wire::message::Packet;
 
 #[doc(hidden)]
@@ -83,7 +83,7 @@ pub struct Remote {
     reply_budget: ReplyBudget,
     /// The budget held by the last result.
     permit: Option<OwnedSemaphorePermit>,
-    /// A request is abandoned once this client and the others have left.
+    /// A request is abandoned once this client and all `other_clients` have disconnected.
     pub(super) client: Presence,
     pub(super) other_clients: Vec<Presence>,
 }
@@ -201,8 +201,9 @@ impl Remote {
             client,
             other_clients,
         } = self;
-        let is_abandoned =
-            |waited| client.has_left(waited) && other_clients.iter().all(|other| other.has_left(waited));
+        let is_abandoned = |waited| {
+            client.is_disconnected(waited) && other_clients.iter().all(|other| other.is_disconnected(waited))
+        };
         if is_abandoned(Duration::ZERO) {
             return Err(DISCONNECTED);
         }
@@ -292,8 +293,8 @@ impl Remote {
             step = match incoming {
                 Some(packet) => match session.on_packet(group, &packet, now) {
                     Step::Done => {
-                        // The requests behind this one have stalled too.
-                        client.has_left(now.saturating_duration_since(session.started()));
+                        // Record a disconnect now, because the requests behind this one have stalled too.
+                        client.is_disconnected(now.saturating_duration_since(session.started()));
                         return Ok(session.take_result(&packet));
                     }
                     step => step,

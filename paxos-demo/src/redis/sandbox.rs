@@ -16,7 +16,7 @@ use crate::store::{Command, DATABASES, Expiry, KvStore, Outcome, Pair, SetOption
 const BYTES_MAX: u64 = 64 << 20;
 /// The overhead of tracking a key, in addition to its name.
 const TRACKING_BYTES: u64 = 64;
-/// The least COUNT of a SCAN. Scripts pass a step's keys to `unpack`, which takes 8,000 at most.
+/// The minimum COUNT of a SCAN. Scripts pass a step's keys to `unpack`, which takes 8,000 at most.
 const SCAN_COUNT_MIN: u32 = 1000;
 
 /// A database and a pattern whose matching keys are listed.
@@ -91,7 +91,7 @@ impl Sandbox {
         self.undo = is_shared.then(|| Undo { tracked_bytes: self.tracked_bytes, ..Undo::default() });
     }
 
-    /// Ends a request whose writes count.
+    /// Ends a request and keeps its writes.
     pub fn keep_request(&mut self) {
         for (key, (pair, change)) in self.undo.take().unwrap_or_default().keys {
             if pair.is_some() && change == Some(Change::Value) && self.store.get(&key).is_none() {
@@ -100,7 +100,7 @@ impl Sandbox {
         }
     }
 
-    /// Ends a request and takes back its writes. A sandbox that is not shared is empty afterwards.
+    /// Ends a request and rolls back its writes. A sandbox that is not shared is empty afterwards.
     pub fn undo_request(&mut self) {
         let Some(undo) = self.undo.take() else { return *self = Self::default() };
         self.tracked_bytes = undo.tracked_bytes;
@@ -285,7 +285,8 @@ impl Sandbox {
         self.scan(database, pattern, 0, usize::MAX).map(|(_, keys)| keys)
     }
 
-    /// The part of [`Self::list`] from cursor `from` on that spans about `count` of the group's keys, and the next cursor.
+    /// Returns the next cursor and one page of [`Self::list`], which starts at cursor `from` and spans about
+    /// `count` of the group's keys.
     fn scan(
         &mut self,
         database: u8,

@@ -38,7 +38,7 @@ impl Scripts {
     }
 
     /// Caches a script, and returns its hash and the shared source.
-    pub fn keep(&self, source: &[u8]) -> (String, Arc<[u8]>) {
+    pub fn add(&self, source: &[u8]) -> (String, Arc<[u8]>) {
         self.insert(source, Origin::Local)
     }
 
@@ -69,7 +69,7 @@ impl Scripts {
     }
 
     /// Empties the cache.
-    pub fn forget(&self) {
+    pub fn clear(&self) {
         *self.cache() = Cache::default();
     }
 

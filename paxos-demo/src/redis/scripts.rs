@@ -45,7 +45,7 @@ pub(super) async fn prepare(
         true => find(pipeline, scripts, args[0], COPY_AGE_MAX)
             .await?
             .ok_or(Refusal::Plain("NOSCRIPT No matching script. Please use EVAL."))?,
-        false => scripts.keep(args[0]).1,
+        false => scripts.add(args[0]).1,
     };
     let writes = may_write(&source)? && !name.ends_with("_ro");
     let owned = |items: Args<'_>| items.iter().map(|item| item.to_vec()).collect();
@@ -92,7 +92,7 @@ async fn find(
         Err(refusal) if refusal.starts_with(TOO_NEW) => return Ok(None),
         result => result?,
     };
-    pipeline.written();
+    pipeline.release_budget();
     Ok(match Outcome::parse(&result)? {
         Outcome::Value(source) if hash_of(source).as_bytes() == sha => {
             Some(scripts.insert(source, Origin::Group(requested_at)).1)
@@ -138,14 +138,15 @@ pub(super) async fn execute_subcommand(
         }
         (b"flush", [] | [_]) => {
             replicate(pipeline, ScriptCommand::Flush).await?;
-            scripts.forget();
+            scripts.clear();
             Ok(Reply::OK)
         }
         _ => Err(Refusal::Plain("ERR SCRIPT supports only LOAD, EXISTS and FLUSH")),
     }
 }
 
-/// Returns false if the group is too old or full. A full group must still run the scripts that delete keys.
+/// Sends `command` to the group. Returns `false` if its protocol version is too old or its store is full,
+/// because scripts must still run then.
 async fn replicate(pipeline: &mut Pipeline, command: ScriptCommand<'_>) -> Result<bool, Refusal> {
     let command = command.encoded()?;
     if command.len() > pipeline.command_bytes_max() || !pipeline.has_version_3().await? {

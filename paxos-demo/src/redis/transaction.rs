@@ -46,7 +46,7 @@ impl Transaction {
     }
 
     /// Queues the reply of a command that was answered locally.
-    pub fn answered(&mut self, reply: Reply) -> Result<Reply, Refusal> {
+    pub fn push_reply(&mut self, reply: Reply) -> Result<Reply, Refusal> {
         self.enqueue(reply.bytes(), Step::Answered(reply))
     }
 
@@ -222,7 +222,7 @@ mod tests {
         for line in ["set k 5", "incr k", "get k", "incr other"] {
             assert_eq!(push(&mut transaction, line), Ok(Reply::Simple("QUEUED")));
         }
-        transaction.answered(Reply::Simple("PONG")).unwrap();
+        transaction.push_reply(Reply::Simple("PONG")).unwrap();
         let (commands, mut result) = (transaction.commands().unwrap(), Vec::new());
         KvStore::default()
             .apply(&Command::Many { commands: Strings::new(&commands) }.encoded().unwrap(), &mut result);
@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn queue_is_bounded_for_every_kind_of_step() {
         let pushes: [fn(&mut Transaction) -> _; 3] =
-            [|tx| push(tx, "incr k"), |tx| push(tx, "randomkey"), |tx| tx.answered(Reply::OK)];
+            [|tx| push(tx, "incr k"), |tx| push(tx, "randomkey"), |tx| tx.push_reply(Reply::OK)];
         for queue in pushes {
             let mut transaction = Transaction::new(0, BYTES_MAX);
             assert!((0..=BYTES_MAX / ITEM_OVERHEAD_BYTES).any(|_| queue(&mut transaction).is_err()));

@@ -36,7 +36,7 @@ pub struct Excess {
 
 impl Excess {
     /// Skips input. Returns the number of bytes skipped, and whether the request has ended.
-    pub fn pass(&mut self, input: &[u8]) -> Result<(usize, bool), ProtocolError> {
+    pub fn skip(&mut self, input: &[u8]) -> Result<(usize, bool), ProtocolError> {
         let mut at = 0;
         loop {
             let skipped = self.bytes.min(input.len() - at);
@@ -97,14 +97,14 @@ pub struct Progress {
 
 impl Progress {
     /// Creates a parser state that limits arguments to `bytes_max`, or [`ARGUMENT_BYTES_MAX`] if that is lower.
-    pub fn of_arguments(bytes_max: usize) -> Self {
+    pub fn with_argument_limit(bytes_max: usize) -> Self {
         Self { at: 0, left: 0, argument_bytes_max: bytes_max.min(ARGUMENT_BYTES_MAX) }
     }
 }
 
 impl Default for Progress {
     fn default() -> Self {
-        Self::of_arguments(ARGUMENT_BYTES_MAX)
+        Self::with_argument_limit(ARGUMENT_BYTES_MAX)
     }
 }
 
@@ -119,7 +119,7 @@ pub fn next_request<'a>(input: &'a [u8], progress: &mut Progress, text: &'a mut 
         Some(_) => inline(input, progress.argument_bytes_max, text),
     };
     if !matches!(found, Ok(None)) {
-        *progress = Progress::of_arguments(progress.argument_bytes_max);
+        *progress = Progress::with_argument_limit(progress.argument_bytes_max);
     }
     found
 }
@@ -263,7 +263,8 @@ mod tests {
             let mut input = whole.to_vec();
             input[at] = byte;
             for (input, bytes_max) in [(&input[..], 12), (&input[..], 11), (&input[..=at], 12)] {
-                let (mut progress, mut arguments) = (Progress::of_arguments(bytes_max), Default::default());
+                let (mut progress, mut arguments) =
+                    (Progress::with_argument_limit(bytes_max), Default::default());
                 if let Some((count, length)) = short_request(input, &progress, &mut arguments) {
                     assert_eq!(
                         next_request(input, &mut progress, &mut Vec::new()),
@@ -360,7 +361,7 @@ mod tests {
                 };
                 loop {
                     let end = at.saturating_add(chunk_bytes).min(input.len());
-                    let (skipped, is_complete) = excess.pass(&input[at..end]).unwrap();
+                    let (skipped, is_complete) = excess.skip(&input[at..end]).unwrap();
                     at += skipped;
                     if is_complete {
                         break;

@@ -9,9 +9,9 @@ use super::choices::{BackendChoice, HookChoice, TcChoice};
 use super::log::LogFormat;
 use crate::redis::wire::ARGUMENT_BYTES_MAX;
 use crate::redis::{CONNECTIONS_MAX, INPUT_BYTES_MAX};
-use electrode_replica::node::config::Durability;
+use electrode_replica::Durability;
 
-/// `--join`, which [`ReplicaArgs`] cannot gain because it is exhaustive and released.
+/// Returns the `--join` flag. A new field in [`ReplicaArgs`] would break the public API.
 pub(crate) fn join_flag() -> clap::Arg {
     clap::Arg::new("join")
         .long("join")

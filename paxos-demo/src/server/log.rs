@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use clap::ValueEnum;
-use electrode_replica::node::config::LogLevel;
+use electrode_replica::LogLevel;
 use tracing::Level;
 use tracing_subscriber::fmt::writer::MakeWriterExt;
 

@@ -14,6 +14,9 @@ use rustix::fs::{FileType, Mode, OFlags};
 use rustix::process::{getppid, parent_process_death_signal, set_parent_process_death_signal};
 use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 
+#[doc(hidden)]
+pub use crate::compat::renamed::server_privileges::*;
+
 /// An error while switching users or dropping capabilities.
 #[derive(Debug, thiserror::Error)]
 pub enum PrivilegeError {
@@ -59,7 +62,7 @@ pub fn prepare(user: Option<&str>) -> Result<(), PrivilegeError> {
 /// Makes the user `name` the owner of a file or directory that this process has just created.
 ///
 /// Refuses links and paths owned by other users, because another user may have replaced the path in the meantime.
-pub fn give_to(name: &str, path: &Path) -> Result<(), PrivilegeError> {
+pub fn chown_to_user(name: &str, path: &Path) -> Result<(), PrivilegeError> {
     let user = find_user(name)?;
     let failed = |what| move |source| PrivilegeError::System { name: name.to_owned(), what, source };
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;

@@ -21,10 +21,10 @@ use crate::server::choices::TcChoice;
 use crate::server::privileges::{self, PrivilegeError};
 use crate::server::{log, signals};
 use electrode_replica::core::StartError;
-use electrode_replica::node::config::{ConfigError, Durability};
 use electrode_replica::node::driver::DriverError;
 use electrode_replica::node::key_file::KeyFileError;
 use electrode_replica::storage::StorageError;
+use electrode_replica::{ConfigError, Durability};
 
 /// The reason why a replica failed to start, or stopped.
 #[derive(Debug, thiserror::Error)]
@@ -126,7 +126,7 @@ pub(crate) fn run(args: &ReplicaArgs, join: bool) -> Result<(), ServeError> {
         serve_phases(listener, phase.subscribe()).map_err(io_error("serving metrics"))?;
     }
     let (config, mode) = wait_to_start(args, startup, &phase).map_err(|error| translate(error, args))?;
-    // From here on the process changes files, so signals wait for the node.
+    // From here on the process changes files, so signals are queued until the node has started.
     drop(exit_on_signal);
     check_access(args, &config)?.iter().for_each(|warning| tracing::warn!("{warning}"));
     log::set_level(config.log_level);
@@ -194,7 +194,7 @@ fn check_access(args: &ReplicaArgs, config: &Group) -> Result<Option<String>, Se
     Ok(None)
 }
 
-/// Binds a Redis port now, and listens when the result is called. Until then, clients are refused and can try another replica.
+/// Binds a Redis port, and returns a closure that starts listening. Until then, clients are refused and can try another replica.
 fn reserve(addr: SocketAddr) -> Result<impl FnOnce() -> Result<TcpListener, ServeError>, ServeError> {
     let failed = move |source| ServeError::Listen { addr, source };
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None).map_err(failed)?;

@@ -15,7 +15,8 @@ use signal_hook::iterator::Signals;
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long Redis clients have to get their last responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// Earlier releases ignore this signal. SIGCONT would not do, because service managers send it with every SIGTERM.
+/// The signal that cancels a graceful stop. Earlier releases ignore it. SIGCONT is unsuitable, because
+/// service managers send it with every SIGTERM.
 const CANCEL: i32 = SIGURG;
 
 /// While this exists, SIGTERM and SIGINT end the process with status 0, even during a DNS lookup. The default action would not do,

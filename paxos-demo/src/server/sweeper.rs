@@ -66,7 +66,7 @@ mod tests {
         };
         let (_sweeper, started) = (Sweeper::start().unwrap(), Instant::now());
         while resident() > 0 {
-            assert!(started.elapsed() < Duration::from_secs(60), "{} pages stay", resident());
+            assert!(started.elapsed() < Duration::from_secs(60), "{} pages are still resident", resident());
             std::thread::sleep(INTERVAL / 10);
         }
     }

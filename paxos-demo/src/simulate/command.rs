@@ -73,7 +73,7 @@ pub fn simulate(args: &SimulateArgs) -> Result<u8, SimulateError> {
     simulate_with(args, false)
 }
 
-/// `--operator`, which [`SimulateArgs`] cannot gain because it is exhaustive and released.
+/// Returns the `--operator` flag. A new field in [`SimulateArgs`] would break the public API.
 pub(crate) fn operator_flag() -> clap::Arg {
     clap::Arg::new("operator")
         .long("operator")

@@ -8,8 +8,8 @@ use fastrand::Rng;
 use super::Setting;
 use super::command::run_seeds;
 use super::seeds::{run_in, run_seed};
+use electrode_replica::Durability;
 use electrode_replica::core::plant::Plant;
-use electrode_replica::node::config::Durability;
 use electrode_replica::simulate::fault_profile::{FaultProfile, LinkModel, MS};
 use electrode_replica::simulate::operator;
 
@@ -59,7 +59,7 @@ fn no_rule_is_broken() {
     let coverage = summary.coverage;
     let enough =
         [coverage.views, coverage.snapshots, coverage.played_back].iter().all(|times| *times > clean_seeds());
-    assert!(enough, "too little happened: {coverage:?}");
+    assert!(enough, "insufficient coverage: {coverage:?}");
 }
 
 /// With two initial members, two added ones and lost directories, an initial member may know the address of no live peer.
@@ -69,9 +69,8 @@ fn member_without_known_peers_asks_for_new_config() {
     for seed in 0..300 {
         let mut rng = Rng::with_seed(seed);
         let mut faults = FaultProfile::draw(&mut rng, Some(4), Some(Durability::Process));
-        (faults.learners, faults.grows, faults.watches) = (2, true, false);
-        (faults.voter_change_every_ns, faults.host_loss_every_ns, faults.restore_every_ns) =
-            (20 * MS, 300 * MS, 30 * MS);
+        (faults.observers, faults.grows, faults.watches) = (2, true, false);
+        (faults.vote_every_ns, faults.gone_every_ns, faults.restore_every_ns) = (20 * MS, 300 * MS, 30 * MS);
         // A membership change needs voters that make progress.
         faults.fsync_ns_max = MS;
         let outcome = run_in(faults, rng, seed, &Setting { trace: true, ..Setting::default() });
@@ -93,7 +92,7 @@ fn groups_with_torn_logs_resume_unattended() {
     for seed in 0..by_tier(12, 300) {
         let mut rng = Rng::with_seed(seed);
         let mut faults = FaultProfile::draw(&mut rng, None, Some(Durability::Disk));
-        (faults.power_loss_every_ns, faults.host_loss_every_ns, faults.restore_every_ns) = (100 * MS, 0, 0);
+        (faults.power_loss_every_ns, faults.gone_every_ns, faults.restore_every_ns) = (100 * MS, 0, 0);
         let outcome = run_in(faults, rng, seed, &Setting { trace: true, ..Setting::default() });
         assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
         resumed += outcome.lines.iter().filter(|line| line.contains("ResumesVoting")).count();

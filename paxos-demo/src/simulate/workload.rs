@@ -58,7 +58,7 @@ impl StoreWorkload {
 }
 
 impl Workload for StoreWorkload {
-    fn factory(&self) -> Factory<Box<dyn StateMachine>> {
+    fn machines(&self) -> Factory<Box<dyn StateMachine>> {
         Factory::new(|| Box::new(KvStore::default()) as _)
     }
 
@@ -78,7 +78,7 @@ impl Workload for StoreWorkload {
             _ => Command::Set { key: &key, value: &value },
         };
         let mut bytes = Vec::new();
-        let expiry = self.expiry.as_mut().filter(|_| !ctx.faults_ended);
+        let expiry = self.expiry.as_mut().filter(|_| !ctx.calm);
         if let Some(command) = expiry.and_then(|workload| workload.next_command(ctx.now)) {
             bytes = command;
         } else if self.watches && matches!(command, Command::IncrBy { .. }) {
@@ -89,7 +89,7 @@ impl Workload for StoreWorkload {
         Ok((KvStore::verb(&bytes), bytes))
     }
 
-    fn on_response(
+    fn answered(
         &mut self,
         mut ctx: Context<'_>,
         index: usize,
@@ -111,7 +111,7 @@ impl Workload for StoreWorkload {
         Ok(0)
     }
 
-    fn on_failure(&mut self, ctx: Context<'_>, index: usize, error: &RequestError) -> Checked {
+    fn failed(&mut self, ctx: Context<'_>, index: usize, error: &RequestError) -> Checked {
         if *error != RequestError::Full {
             return Ok(());
         }
@@ -135,7 +135,7 @@ impl Workload for StoreWorkload {
     fn tick(&mut self, mut ctx: Context<'_>) -> Option<u64> {
         let workload = self.expiry.as_mut()?;
         self.ttl.observe(ctx.now, ctx.log);
-        if ctx.faults_ended || ctx.now + MS < workload.idle.end {
+        if ctx.calm || ctx.now + MS < workload.idle.end {
             return None;
         }
         workload.plan_idle_period(ctx.now);

@@ -5,12 +5,12 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use paxos_demo::session::Group;
+use paxos_demo::store::session::Group;
 
 use crate::harness::*;
 
 const KEYS: u32 = 20;
-const DIRECTORY: &str = "ELECTRODE_TEST_DATA_DIR";
+const DATA_DIR_ENV: &str = "ELECTRODE_TEST_DATA_DIR";
 
 fn copy(from: &Path, to: &Path) {
     succeed(Command::new("cp").arg("-r").args([from, to]));
@@ -38,18 +38,18 @@ fn rolled_back_directory_loses_no_writes() {
     let temp = tempfile::tempdir().unwrap();
     let [data, backup] = ["data", "backup"].map(|name| temp.path().join(name));
     let mut cluster = on_disk(&data);
-    let second = data.join("replica-2");
+    let replica_dir = data.join("replica-2");
     cluster.client().unwrap().put(b"before", b"the copy").unwrap();
 
     cluster.leave(2);
-    copy(&second, &backup);
+    copy(&replica_dir, &backup);
     restart(&mut cluster, 2);
     cluster.leave(1);
     let mut client = cluster.client().unwrap();
     write_keys(&mut client, KEYS);
     cluster.leave(2);
-    std::fs::remove_dir_all(&second).unwrap();
-    copy(&backup, &second);
+    std::fs::remove_dir_all(&replica_dir).unwrap();
+    copy(&backup, &replica_dir);
     cluster.kill(0).unwrap();
     cluster.restart(1).unwrap();
     cluster.restart(2).unwrap();
@@ -97,7 +97,9 @@ fn wiped_majority_does_not_bootstrap() {
     assert!(result.is_err(), "wiped replicas returned {result:?}");
 
     // A supervisor restarts one of them. Its new state file must not count as a completed bootstrap.
-    wiped[1] = start_replica(data, 1, &[]);
+    let [first, second] = wiped;
+    drop(second);
+    wiped = [first, start_replica(data, 1, &[])];
     let result = Client::open(group.clone()).unwrap().get(b"k");
     assert!(result.is_err(), "wiped replicas returned {result:?}");
 
@@ -189,7 +191,7 @@ fn lost_directory_is_replaced() {
 #[test]
 #[ignore = "the child of memory_cluster_survives_full_disk"]
 fn child_fills_one_disk() {
-    let data = PathBuf::from(std::env::var_os(DIRECTORY).expect("started by its parent"));
+    let data = PathBuf::from(std::env::var_os(DATA_DIR_ENV).expect("started by its parent"));
     let full = data.join("replica-2");
     let fill = || {
         let mut file = File::options().create(true).append(true).open(full.join("others")).unwrap();
@@ -224,7 +226,7 @@ fn memory_cluster_survives_full_disk() {
     let data = tempfile::tempdir().unwrap();
     std::fs::create_dir(data.path().join("replica-2")).unwrap();
     let mut child = test_binary_with_tmpfs(&data.path().join("replica-2"), "1m");
-    child.args(electrode_testkit::only("accidents::child_fills_one_disk")).env(DIRECTORY, data.path());
+    child.args(electrode_testkit::only("accidents::child_fills_one_disk")).env(DATA_DIR_ENV, data.path());
     assert!(stdout(&succeed(&mut child)).contains("1 passed"));
 }
 

@@ -5,7 +5,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::PathBuf;
 
 use electrode::fabric::{Fabric, FabricConfig};
-use paxos_demo::session::Group;
+use paxos_demo::store::session::Group;
 
 use crate::harness::*;
 
@@ -13,7 +13,7 @@ use crate::harness::*;
 const HOSTS: usize = 7;
 
 /// A cluster with spare virtual hosts.
-struct Site {
+struct Testbed {
     /// The host and process of each member.
     running: [Option<(usize, KillOnDrop)>; 5],
     fabric: Fabric,
@@ -22,22 +22,22 @@ struct Site {
     backend: &'static str,
 }
 
-impl Site {
+impl Testbed {
     fn new(backend: &'static str, durability: Durability) -> Self {
         let fabric = Fabric::new(FabricConfig { hosts: HOSTS, ..FabricConfig::default() }).unwrap();
         let addresses = (0..3).map(|host| (fabric.host(host).addr(), 7100).into()).collect();
         let initial_config = ClusterConfig { durability, ..ClusterConfig::new(1, addresses) };
-        let mut site = Self {
+        let mut testbed = Self {
             running: Default::default(),
             fabric,
             dir: tempfile::tempdir().unwrap(),
             initial_config,
             backend,
         };
-        site.initial_config.save(&site.file("cluster.toml")).unwrap();
-        (0..3).for_each(|id| site.start(id, id, "--bootstrap"));
-        site.await_all();
-        site
+        testbed.initial_config.save(&testbed.file("cluster.toml")).unwrap();
+        (0..3).for_each(|id| testbed.start(id, id, "--bootstrap"));
+        testbed.await_all();
+        testbed
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -110,81 +110,83 @@ impl Site {
 #[test]
 fn whole_cluster_moves_under_load() {
     require_root!();
-    let mut site = Site::new("ebpf", Durability::Memory);
+    let mut testbed = Testbed::new("ebpf", Durability::Memory);
     for (request, expected) in [
-        (format!("move 1 {}", site.address(2)), "the address of replica 2"),
-        (format!("move 3 {}", site.address(3)), "there is no replica 3"),
-        (format!("add 4 {}", site.address(3)), "the next free ID is 3"),
-        (format!("add 1 {}", site.address(3)), "member move"),
+        (format!("move 1 {}", testbed.address(2)), "the address of replica 2"),
+        (format!("move 3 {}", testbed.address(3)), "there is no replica 3"),
+        (format!("add 4 {}", testbed.address(3)), "the next free ID is 3"),
+        (format!("add 1 {}", testbed.address(3)), "member move"),
         ("add 3 [fd76::9]:7100".into(), "same family and scope"),
     ] {
-        let refused = site.member(&request).unwrap_err();
+        let refused = testbed.member(&request).unwrap_err();
         assert!(refused.contains(expected), "{request}: {refused}");
     }
-    site.member(&format!("move 1 {} --dry-run", site.address(4))).unwrap();
-    assert!(site.member("save").unwrap().contains("is up to date"), "nothing has changed");
+    testbed.member(&format!("move 1 {} --dry-run", testbed.address(4))).unwrap();
+    assert!(testbed.member("save").unwrap().contains("is up to date"), "nothing has changed");
 
-    let written = site.under_writes(|site| {
+    let written = testbed.under_writes(|testbed| {
         for id in [2, 1, 0] {
-            site.stop(id);
-            let mut waiter = KillOnDrop(site.command(5, "client status --wait safe").spawn().unwrap());
-            site.member(&format!("move {id} {}", site.address(3 + id))).unwrap();
-            site.start(id, 3 + id, "");
+            testbed.stop(id);
+            let mut waiter = KillOnDrop(testbed.command(5, "client status --wait safe").spawn().unwrap());
+            testbed.member(&format!("move {id} {}", testbed.address(3 + id))).unwrap();
+            testbed.start(id, 3 + id, "");
             assert!(waiter.0.wait().unwrap().success(), "a waiting client learns of the move");
-            site.await_all();
-            let waited = site.command(5, "client --config host-5.toml status --wait safe").output().unwrap();
+            testbed.await_all();
+            let waited =
+                testbed.command(5, "client --config host-5.toml status --wait safe").output().unwrap();
             assert!(waited.status.success(), "with an outdated file: {}", stderr(&waited));
         }
     });
     // Replica 2 restarts without a log and with outdated peer addresses, so it must use those in its data directory.
-    site.running[2] = None;
-    site.start(2, 5, "");
-    site.await_all();
-    site.running[1] = None;
-    site.assert_written(written);
+    testbed.running[2] = None;
+    testbed.start(2, 5, "");
+    testbed.await_all();
+    testbed.running[1] = None;
+    testbed.assert_written(written);
 }
 
 #[test]
 #[ignore = "full tier"]
 fn returning_member_finds_unknown_leader() {
     require_root!();
-    let mut site = Site::new("udp", Durability::Disk);
-    site.stop(2);
-    let written = site.under_writes(|site| {
+    let mut testbed = Testbed::new("udp", Durability::Disk);
+    testbed.stop(2);
+    let written = testbed.under_writes(|testbed| {
         for (old, new) in [(0, 3), (1, 4)] {
-            site.member(&format!("add {new} {} --learner", site.address(new))).unwrap();
-            site.start(new, new, "--bootstrap");
-            wait_for("the promotion", || site.member(&format!("replace {old} {new}")).ok());
+            testbed.member(&format!("add {new} {} --learner", testbed.address(new))).unwrap();
+            testbed.start(new, new, "--bootstrap");
+            wait_for("the promotion", || testbed.member(&format!("replace {old} {new}")).ok());
         }
     });
-    site.start(2, 2, "");
-    site.await_all();
-    [0, 1].into_iter().for_each(|id| site.running[id] = None);
-    let is_healthy = |site: &Site| {
-        site.command(2, "client --config host-2.toml status").output().unwrap().status.success()
+    testbed.start(2, 2, "");
+    testbed.await_all();
+    [0, 1].into_iter().for_each(|id| testbed.running[id] = None);
+    let is_healthy = |testbed: &Testbed| {
+        testbed.command(2, "client --config host-2.toml status").output().unwrap().status.success()
     };
-    wait_until("a status that tolerates stopped learners", || is_healthy(&site));
-    site.running[3] = None;
-    assert!(!is_healthy(&site));
-    site.assert_written(written);
+    wait_until("a status that tolerates stopped learners", || is_healthy(&testbed));
+    testbed.running[3] = None;
+    assert!(!is_healthy(&testbed));
+    testbed.assert_written(written);
 }
 
 #[test]
 #[ignore = "full tier"]
 fn stale_config_does_not_confuse_replicas() {
     require_root!();
-    let mut site = Site::new("udp", Durability::Disk);
-    std::fs::remove_file(site.file("host-2.toml")).unwrap();
+    let mut testbed = Testbed::new("udp", Durability::Disk);
+    std::fs::remove_file(testbed.file("host-2.toml")).unwrap();
     for (id, host) in [(2, 3), (1, 2)] {
-        site.stop(id);
-        site.member(&format!("move {id} {}", site.address(host))).unwrap();
-        site.start(id, host, "");
-        site.await_all();
+        testbed.stop(id);
+        testbed.member(&format!("move {id} {}", testbed.address(host))).unwrap();
+        testbed.start(id, host, "");
+        testbed.await_all();
     }
-    let statuses = site.client(&site.initial_config).statuses(std::time::Duration::from_millis(300)).unwrap();
-    assert!(statuses[2].is_none(), "replica 1 answers there");
-    wait_for("the file", || site.member("save --config host-0.toml").ok());
-    let saved = ClusterConfig::load(&site.file("host-0.toml")).unwrap();
-    assert_eq!(saved.replicas, [0, 2, 3].map(|host| site.address(host)));
-    assert_eq!(saved.config_hash(), site.initial_config.config_hash());
+    let statuses =
+        testbed.client(&testbed.initial_config).statuses(std::time::Duration::from_millis(300)).unwrap();
+    assert!(statuses[2].is_none(), "replica 1 now has the old address of replica 2");
+    wait_for("the file", || testbed.member("save --config host-0.toml").ok());
+    let saved = ClusterConfig::load(&testbed.file("host-0.toml")).unwrap();
+    assert_eq!(saved.replicas, [0, 2, 3].map(|host| testbed.address(host)));
+    assert_eq!(saved.config_hash(), testbed.initial_config.config_hash());
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use paxos_demo::report::{Report, Run, Summary};
+use paxos_demo::lab::report::{Report, Run, Summary};
 
 use crate::harness::*;
 
@@ -78,12 +78,12 @@ fn plot_rejects_reports_of_different_commits() {
         std::fs::write(&path, format!(r#"{{"schema":1,"host":{host},"runs":[],"summary":[]}}"#)).unwrap();
         path.to_str().unwrap().to_owned()
     };
-    let (one, other, out) = (report("aaaa"), report("bbbb"), temp.path().join("out"));
+    let (first, second, out) = (report("aaaa"), report("bbbb"), temp.path().join("out"));
     let plot = |reports: &[&str]| run(&[&["plot", "--out", out.to_str().unwrap()], reports].concat());
-    let output = plot(&[&one, &other]);
+    let output = plot(&[&first, &second]);
     assert_exit(&output, 1, "the commit differs (aaaa, bbbb)");
-    let output = plot(&[&one, &one]);
-    assert_eq!(output.status.code(), Some(0), "nothing to draw is no failure");
+    let output = plot(&[&first, &first]);
+    assert_eq!(output.status.code(), Some(0), "having nothing to plot is not an error");
     assert!(stderr(&output).contains("vary no parameter"), "{}", stderr(&output));
 }
 

@@ -3,11 +3,11 @@
 use std::net::UdpSocket;
 use std::time::Instant;
 
-use paxos_demo::client::open_socket;
-use paxos_demo::message::{Packet, ReplyStatus};
-use paxos_demo::session::{Group, Session};
-use paxos_demo::state_machine::Command;
-use paxos_demo::status::Status;
+use electrode_replica::core::status::Status;
+use electrode_replica::wire::message::{Packet, ReplyStatus};
+use paxos_demo::store::Command;
+use paxos_demo::store::client::open_socket;
+use paxos_demo::store::session::{Group, Session};
 
 use crate::harness::*;
 

@@ -17,13 +17,13 @@ const KILLS: usize = 4;
 #[derive(Copy, Clone, Debug)]
 struct Kill {
     replica: usize,
-    began: Instant,
-    ended: Instant,
+    started_at: Instant,
+    ended_at: Instant,
 }
 
 /// A request that failed.
 #[derive(Clone, Debug)]
-struct Failed {
+struct FailedRequest {
     /// The replica that the client was connected to.
     replica: usize,
     opened: Instant,
@@ -33,12 +33,12 @@ struct Failed {
     error: Option<String>,
 }
 
-impl Failed {
+impl FailedRequest {
     /// Returns whether the request was in flight during `kill`, or used a connection that `kill` broke.
     fn is_due_to(&self, kill: &Kill) -> bool {
         let until = if self.error.is_none() { self.opened } else { self.sent };
         let affected = self.error.is_some() || self.replica == kill.replica;
-        affected && until <= kill.ended && self.failed >= kill.began
+        affected && until <= kill.ended_at && self.failed >= kill.started_at
     }
 }
 
@@ -58,7 +58,7 @@ impl Client<'_> {
     fn connect(&mut self) {
         let since = Instant::now();
         while self.stream.is_none() {
-            assert!(since.elapsed() < TIMEOUT, "no replica takes a connection");
+            assert!(since.elapsed() < TIMEOUT, "no replica accepts a connection");
             self.opened = Instant::now();
             match TcpStream::connect(self.addresses[self.replica]) {
                 Ok(stream) => {
@@ -71,14 +71,19 @@ impl Client<'_> {
     }
 
     /// Sends one pipeline and checks the replies.
-    fn run_pipeline(&mut self, served: &AtomicU64, failures: &Mutex<Vec<Failed>>) {
+    fn run_pipeline(&mut self, served: &AtomicU64, failures: &Mutex<Vec<FailedRequest>>) {
         self.connect();
         let key = format!("client{}", self.number);
         let bytes: Vec<u8> = (0..PIPELINE_DEPTH).flat_map(|_| request(&[b"INCR", key.as_bytes()])).collect();
         let sent = Instant::now();
         let fail = |this: &mut Self, error: Option<String>| {
-            let failed =
-                Failed { replica: this.replica, opened: this.opened, sent, failed: Instant::now(), error };
+            let failed = FailedRequest {
+                replica: this.replica,
+                opened: this.opened,
+                sent,
+                failed: Instant::now(),
+                error,
+            };
             failures.lock().unwrap().push(failed);
         };
         let mut stream = self.stream.take().expect("just connected");
@@ -110,7 +115,7 @@ impl Client<'_> {
                     }
                     fail(self, Some(error.to_owned()));
                 }
-                _ => panic!("{line:?} is no answer to INCR"),
+                _ => panic!("{line:?} is not a valid reply to INCR"),
             }
         }
         if broken {
@@ -143,28 +148,28 @@ fn only_in_flight_requests_fail(mut spec: Spec) {
             })
         };
         let clients: Vec<_> = (0..CLIENTS).map(client).collect();
-        let end = StopOnDrop(&stop);
+        let stop_guard = StopOnDrop(&stop);
         // Every client must make progress before and after each kill.
         let wait_for_progress = |what: &str| {
             let before: Vec<u64> = served.iter().map(|n| n.load(Ordering::Relaxed)).collect();
             wait_until(what, || {
-                let moved = |(n, before): (&AtomicU64, &u64)| {
+                let has_advanced = |(n, before): (&AtomicU64, &u64)| {
                     n.load(Ordering::Relaxed) > before + 2 * PIPELINE_DEPTH as u64
                 };
-                served.iter().zip(&before).all(moved)
+                served.iter().zip(&before).all(has_advanced)
             });
         };
         for _ in 0..KILLS {
             wait_for_progress("all clients to be served");
             await_ready(&mut cluster);
             let replica = leader(&cluster);
-            let began = Instant::now();
+            let started_at = Instant::now();
             cluster.kill(replica).unwrap();
-            kills.push(Kill { replica, began, ended: Instant::now() });
+            kills.push(Kill { replica, started_at, ended_at: Instant::now() });
             wait_for_progress("all clients to be served again");
             cluster.restart(replica).unwrap();
         }
-        drop(end);
+        drop(stop_guard);
         let counts =
             clients.into_iter().map(|c| c.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
         assert!(counts.sum::<i64>() > 0);

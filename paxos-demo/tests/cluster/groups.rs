@@ -1,10 +1,10 @@
 //! Several groups on the same hosts and interfaces.
 #![cfg(feature = "ebpf")]
 
+use electrode_replica::Batching;
 use paxos_demo::cli::Leaders;
-use paxos_demo::config::Batching;
-use paxos_demo::groups::run::{self, Spec};
-use paxos_demo::report::Batch;
+use paxos_demo::lab::groups::run::{self, Spec};
+use paxos_demo::lab::report::Batch;
 
 use crate::harness::*;
 
@@ -24,7 +24,7 @@ fn groups_on_same_hosts_are_isolated() {
             seconds: 1.0,
             repeat: 0,
         };
-        let mut cluster_spec = paxos_demo::cluster::Spec::new(3).unwrap();
+        let mut cluster_spec = paxos_demo::lab::cluster::Spec::new(3).unwrap();
         cluster_spec.program = program();
         let clusters = run::start(&spec, &cluster_spec, &Stop::default()).unwrap();
         for (cluster, value) in clusters.iter().zip(["one", "two"]) {
@@ -35,7 +35,11 @@ fn groups_on_same_hosts_are_isolated() {
             assert_eq!(client.get(b"whose").unwrap().as_deref(), Some(value.as_bytes()), "{backend}");
             let statuses = statuses(cluster);
             assert_eq!(run::misdelivered_packets(&statuses), 0);
-            assert_eq!(statuses.iter().map(|s| s.replica.keys).max(), Some(1), "its own key, and no other");
+            assert_eq!(
+                statuses.iter().map(|s| s.replica.keys).max(),
+                Some(1),
+                "each group holds only its own key"
+            );
             let foreign_packets = |s: &NodeStatus| s.node.verdicts.get("pass_foreign").copied().unwrap_or(0);
             let saw_foreign = statuses.iter().map(foreign_packets).sum::<u64>() > 0;
             assert_eq!(

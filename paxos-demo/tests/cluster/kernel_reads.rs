@@ -3,14 +3,14 @@
 
 use electrode_replica::RawClient;
 use electrode_replica::wire::message::{ClientRequest, READ, ReplyStatus};
-use paxos_demo::state_machine::{Command, Expiry, Outcome, SetOptions};
+use paxos_demo::store::{Command, Expiry, Outcome, SetOptions};
 use std::sync::{Arc, Barrier};
 use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use crate::harness::*;
 
-fn over_ebpf(kernel_reads: bool) -> Cluster {
+fn start_ebpf_cluster(kernel_reads: bool) -> Cluster {
     start(without_retries(Spec { kernel_reads, ..virtual_hosts(3, BackendChoice::Ebpf) }))
 }
 
@@ -27,7 +27,7 @@ fn has_read_cache() -> bool {
 fn read_cache_serves_reads_unless_disabled() {
     require_root!();
     for kernel_reads in [true, false] {
-        let cluster = over_ebpf(kernel_reads);
+        let cluster = start_ebpf_cluster(kernel_reads);
         let mut client = cluster.client().unwrap();
         for round in 0..50_u8 {
             client.put(b"k", &[round]).unwrap();
@@ -49,7 +49,7 @@ fn cache_fills_pause_and_resume() {
     if !has_read_cache() {
         return;
     }
-    let cluster = over_ebpf(true);
+    let cluster = start_ebpf_cluster(true);
     let mut client = cluster.client().unwrap();
     let cache_hits = |client: &mut Client, reads: u32| {
         let before = leader_cache_hits(&cluster);
@@ -169,7 +169,7 @@ fn concurrent_reads_share_packets() {
     if !has_read_cache() {
         return;
     }
-    let cluster = over_ebpf(true);
+    let cluster = start_ebpf_cluster(true);
     let client_netns = host_netns(&cluster, 3);
     let reader = client_netns.run(|| RawClient::connect(&cluster.config().clone().into())).unwrap().unwrap();
     let (mut writer, mut values) = (cluster.client().unwrap(), Vec::new());
@@ -209,7 +209,7 @@ fn follower_kernel_redirects_writers() {
     if !has_read_cache() {
         return;
     }
-    let cluster = over_ebpf(true);
+    let cluster = start_ebpf_cluster(true);
     let (socket, group) = (cluster.client_socket().unwrap(), cluster.group());
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let (mut set, mut datagram, mut buffer) = (Vec::new(), Vec::new(), [0; 2048]);

@@ -28,8 +28,8 @@ fn learner_replicates_without_voting(backend: BackendChoice) {
     await_learner(&cluster);
 
     // The learner follows a new leader, and catches up after a restart.
-    let first = leader(&cluster);
-    cluster.kill(first).unwrap();
+    let first_leader = leader(&cluster);
+    cluster.kill(first_leader).unwrap();
     client.put(b"second", b"value").unwrap();
     await_learner(&cluster);
     cluster.kill(VOTERS).unwrap();
@@ -39,8 +39,8 @@ fn learner_replicates_without_voting(backend: BackendChoice) {
     assert_ne!(leader(&cluster), VOTERS);
 
     // One voter and the learner are no quorum.
-    let second = leader(&cluster);
-    cluster.kill(second).unwrap();
+    let second_leader = leader(&cluster);
+    cluster.kill(second_leader).unwrap();
     let mut new_client = cluster.client().unwrap();
     assert!(new_client.put(b"fourth", b"value").is_err());
     // The learner still serves local reads.
@@ -48,7 +48,7 @@ fn learner_replicates_without_voting(backend: BackendChoice) {
     assert_eq!(redis.call(&["READONLY"]), "+OK");
     assert_eq!(redis.call(&["GET", "third"]), "value");
     assert_eq!(redis.call(&["MGET", "second", "none"]), "*2");
-    for id in [first, second] {
+    for id in [first_leader, second_leader] {
         cluster.restart(id).unwrap();
     }
     await_ready(&mut cluster);
@@ -91,8 +91,8 @@ fn learner_is_added_by_rolling_restart() {
             backup.arg(&copy).arg("--netns").arg(&netns).arg("--config").arg(&file);
             backup.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().success()
         });
-        let read = std::fs::read(&copy).unwrap();
-        assert!(read.windows(6).any(|bytes| bytes == b"before"), "{flag}");
+        let contents = std::fs::read(&copy).unwrap();
+        assert!(contents.windows(6).any(|bytes| bytes == b"before"), "{flag}");
         drop(running);
         std::fs::remove_dir_all(&directory).unwrap();
         std::fs::remove_file(&copy).unwrap();

@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use paxos_demo::load::report::LoadReport;
-use paxos_demo::report::Report;
+use paxos_demo::lab::load::report::LoadReport;
+use paxos_demo::lab::report::Report;
 use paxos_demo::workload::{self, Control, Load, Phase};
 
 use crate::harness::*;

@@ -11,24 +11,24 @@ use crate::harness::*;
 const MEMBERS: usize = 8;
 
 /// A cluster on loopback, with ports reserved for later members.
-struct Site {
+struct Testbed {
     running: [Option<KillOnDrop>; MEMBERS],
     dir: tempfile::TempDir,
     first_port: u16,
 }
 
-impl Site {
+impl Testbed {
     fn new(durability: Durability) -> Self {
         let (dir, first_port) = (tempfile::tempdir().unwrap(), free_ports(3 * MEMBERS as u16));
-        let site = Self { running: Default::default(), dir, first_port };
-        let mut config = ClusterConfig::new(1, (0..3).map(|id| site.address(id)).collect());
+        let testbed = Self { running: Default::default(), dir, first_port };
+        let mut config = ClusterConfig::new(1, (0..3).map(|id| testbed.address(id)).collect());
         config.durability = durability;
         if durability == Durability::Disk {
             // A view change would block the replica with the frozen disk.
             config.timeouts.leader_timeout_ms = 1500;
         }
-        config.save(&site.dir.path().join("cluster.toml")).unwrap();
-        site
+        config.save(&testbed.dir.path().join("cluster.toml")).unwrap();
+        testbed
     }
 
     fn address(&self, id: usize) -> SocketAddr {
@@ -69,14 +69,18 @@ impl Site {
     }
 }
 
-/// A shell that undoes its setup when its input closes, so also when the test is killed.
-struct Undo(Child);
+/// A shell that undoes its setup when its stdin closes. The cleanup thus runs even if the test is killed.
+struct CleanupGuard(Child);
 
-impl Undo {
-    fn after(site: &Site, setup: &str, undo: &str) -> Self {
+impl CleanupGuard {
+    fn new(testbed: &Testbed, setup: &str, undo: &str) -> Self {
         let script = format!("trap '' INT TERM PIPE; {setup} || exit; echo ready; read line; {undo}");
         let mut shell = Command::new("setsid");
-        shell.args(["sh", "-c", &script]).current_dir(&site.dir).stdin(Stdio::piped()).stdout(Stdio::piped());
+        shell
+            .args(["sh", "-c", &script])
+            .current_dir(&testbed.dir)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         let (mut guard, mut line) = (Self(shell.spawn().unwrap()), String::new());
         BufReader::new(guard.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
         assert_eq!(line, "ready\n", "{setup}");
@@ -84,7 +88,7 @@ impl Undo {
     }
 }
 
-impl Drop for Undo {
+impl Drop for CleanupGuard {
     fn drop(&mut self) {
         // `wait` closes the input first.
         let _ = self.0.wait();
@@ -94,64 +98,67 @@ impl Drop for Undo {
 #[test]
 fn voter_with_frozen_disk_does_not_count() {
     require_root!();
-    let mut site = Site::new(Durability::Disk);
+    let mut testbed = Testbed::new(Durability::Disk);
     let mount = "truncate -s 256M image && mkfs.ext4 -q image && mkdir disk-1 && mount -o loop image disk-1";
-    let _mounted = Undo::after(&site, mount, "umount --lazy disk-1");
-    (0..3).for_each(|id| site.start(id));
-    site.await_success("client put key value");
-    site.await_success("client status --wait safe");
+    let _mounted = CleanupGuard::new(&testbed, mount, "umount --lazy disk-1");
+    (0..3).for_each(|id| testbed.start(id));
+    testbed.await_success("client put key value");
+    testbed.await_success("client status --wait safe");
 
-    let freeze = || Undo::after(&site, "mountpoint -q disk-1 && fsfreeze -f disk-1", "fsfreeze -u disk-1");
+    let freeze =
+        || CleanupGuard::new(&testbed, "mountpoint -q disk-1 && fsfreeze -f disk-1", "fsfreeze -u disk-1");
     let frozen = freeze();
     for load in ["idle", "after a write"] {
         wait_until("a response that names replica 1", || {
-            let response = site.safe_to_stop(2);
+            let response = testbed.safe_to_stop(2);
             assert!(response.starts_with("HTTP/1.1 503"), "{load}: {response}");
             response.contains("replica 1")
         });
-        site.await_success("client put key value");
+        testbed.await_success("client put key value");
     }
-    assert!(!site.run("client status --wait safe --timeout-ms 300").status.success());
-    let refused = stderr(&site.run("member remove 2 --timeout-s 20"));
+    assert!(!testbed.run("client status --wait safe --timeout-ms 300").status.success());
+    let refused = stderr(&testbed.run("member remove 2 --timeout-s 20"));
     assert!(refused.contains("only 1 of 2"), "{refused}");
-    wait_until("permission to stop the stalled replica", || site.safe_to_stop(1).starts_with("HTTP/1.1 200"));
+    wait_until("permission to stop the stalled replica", || {
+        testbed.safe_to_stop(1).starts_with("HTTP/1.1 200")
+    });
     drop(frozen);
-    site.await_success("client status --wait safe");
+    testbed.await_success("client status --wait safe");
 
     let _frozen = freeze();
-    let warning = stdout(&site.run("stop --id 2"));
+    let warning = stdout(&testbed.run("stop --id 2"));
     assert!(warning.contains("The group is unavailable") && warning.contains("replica 1"), "{warning}");
 }
 
 #[test]
 #[ignore = "full tier"]
 fn clients_find_the_leader_after_five_replacements() {
-    let mut site = Site::new(Durability::Memory);
-    (0..3).for_each(|id| site.start(id));
-    site.await_success("client put key value");
+    let mut testbed = Testbed::new(Durability::Memory);
+    (0..3).for_each(|id| testbed.start(id));
+    testbed.await_success("client put key value");
     for (old, new) in (3..MEMBERS).enumerate() {
-        site.await_success(&format!("member add {new} {} --no-vote", site.address(new)));
-        site.start(new);
-        site.await_success(&format!("member replace {old} {new}"));
-        site.running[old] = None;
+        testbed.await_success(&format!("member add {new} {} --no-vote", testbed.address(new)));
+        testbed.start(new);
+        testbed.await_success(&format!("member replace {old} {new}"));
+        testbed.running[old] = None;
     }
-    let output = site.run("client get key");
+    let output = testbed.run("client get key");
     assert_eq!(stdout(&output), "value", "{}", stderr(&output));
-    site.await_success("client status --wait safe");
+    testbed.await_success("client status --wait safe");
 
     // After replica 7 come five removed members, so its failure is the worst case.
     for id in [5, 6] {
-        site.await_success(&format!("member remove {id}"));
-        site.await_success(&format!("member add {id}"));
+        testbed.await_success(&format!("member remove {id}"));
+        testbed.await_success(&format!("member add {id}"));
     }
     let client =
-        RawClient::connect(&electrode_replica::Group::load(site.dir.path().join("cluster.toml")).unwrap())
+        RawClient::connect(&electrode_replica::Group::load(testbed.dir.path().join("cluster.toml")).unwrap())
             .unwrap();
-    let (mut redis, mut write) = (Redis::connect(site.resp(5)), Vec::new());
+    let (mut redis, mut write) = (Redis::connect(testbed.resp(5)), Vec::new());
     paxos_demo::store::Command::Set { key: b"key", value: b"new" }.encode(&mut write).unwrap();
     client.write(write.clone()).wait().unwrap();
     assert_eq!(redis.call(&["INCR", "n"]).trim_end(), ":1");
-    site.running[7] = None;
+    testbed.running[7] = None;
     assert_eq!(redis.call(&["INCR", "n"]).trim_end(), ":2");
     client.write(write).wait().unwrap();
 }

@@ -64,7 +64,10 @@ fn replica_serves_probes_and_metrics() {
 
     let events: Vec<serde_json::Value> =
         lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let leads = events.iter().find(|event| event["message"].as_str().unwrap().contains("leads view"));
-    let leads = leads.unwrap_or_else(|| panic!("{lines}"));
-    assert_eq!((&leads["view"], &leads["replica"], &leads["level"]), (&0.into(), &0.into(), &"INFO".into()));
+    let leader_event = events.iter().find(|event| event["message"].as_str().unwrap().contains("leads view"));
+    let leader_event = leader_event.unwrap_or_else(|| panic!("{lines}"));
+    assert_eq!(
+        (&leader_event["view"], &leader_event["replica"], &leader_event["level"]),
+        (&0.into(), &0.into(), &"INFO".into())
+    );
 }

@@ -2,31 +2,31 @@
 
 use std::process::{Command, Stdio};
 
-use paxos_demo::session::Group;
+use paxos_demo::store::session::Group;
 
 use crate::harness::*;
 
-const LOST: usize = 2;
+const LOST_REPLICA: usize = 2;
 
 fn member_is_replaced_at_new_address(backend: BackendChoice) {
     let mut cluster = start(virtual_hosts(3, backend));
     let (file, mut config) = (cluster.config_path(), cluster.config().clone());
     let mut replacement = None;
     let written = write_keys_during(cluster.client().unwrap(), || {
-        cluster.kill(LOST).unwrap();
+        cluster.kill(LOST_REPLICA).unwrap();
 
         // The replacement runs on the clients' host.
         let host = cluster.fabric().expect("virtual hosts").host(3);
-        let first = std::mem::replace(&mut config.replicas[LOST], (host.addr(), 7300).into());
+        let first = std::mem::replace(&mut config.replicas[LOST_REPLICA], (host.addr(), 7300).into());
         // A file that changes an immutable setting is rejected entirely.
-        let other = ClusterConfig { durability: Durability::Disk, ..config.clone() };
-        other.save(&file).unwrap();
+        let incompatible = ClusterConfig { durability: Durability::Disk, ..config.clone() };
+        incompatible.save(&file).unwrap();
         signal(cluster.pid(0).unwrap(), libc::SIGHUP);
         wait_for_log(&cluster, 0, "durability cannot change");
         // Without `first_address`, the configuration hash would change.
         for (first_address, expected) in [(None, "add `first_address = "), (Some(first), "replica 2 is at ")]
         {
-            config.first_addresses.extend(first_address.map(|first| (LOST, first)));
+            config.first_addresses.extend(first_address.map(|first| (LOST_REPLICA, first)));
             config.save(&file).unwrap();
             for id in [0, 1] {
                 signal(cluster.pid(id).unwrap(), libc::SIGHUP);
@@ -42,7 +42,7 @@ fn member_is_replaced_at_new_address(backend: BackendChoice) {
 
         let group = Group::new(&config);
         let mut client = Client::over(cluster.client_socket().unwrap(), group);
-        let mut status = || client.statuses(TIMEOUT).unwrap().remove(LOST);
+        let mut status = || client.statuses(TIMEOUT).unwrap().remove(LOST_REPLICA);
         let acks = wait_for("the replacement to follow", || {
             status()
                 .filter(|s| s.replica.role == RoleName::Follower)
@@ -106,14 +106,14 @@ fn host_names_are_resolved_and_followed() {
     assert!(run("put", &["client", "put", "key", "value"]).0.wait().unwrap().success());
 
     drop(third);
-    let [one, two, _, other] = addresses[..] else { panic!() };
-    write_hosts(&[one, two, other]);
+    let [address0, address1, _, new_address] = addresses[..] else { panic!() };
+    write_hosts(&[address0, address1, new_address]);
     let third = start(2, &[]);
-    await_log(0, &format!("replica 2 is at {other}"));
+    await_log(0, &format!("replica 2 is at {new_address}"));
     await_log(2, "has caught up to op");
     // When its name no longer resolves, a restarted replica uses its stored address.
     drop(third);
-    write_hosts(&[one, two]);
+    write_hosts(&[address0, address1]);
     let _third = start(2, &[]);
     await_log(2, "has caught up to op");
     assert!(run("get", &["client", "get", "key"]).0.wait().unwrap().success(), "two of three names resolve");

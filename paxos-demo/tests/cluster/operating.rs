@@ -104,7 +104,9 @@ fn documented_procedures_work() {
     require_root!();
     let page = ["operating.md", "compatibility.md", "durability.md"].map(page).concat();
     let mut hosts = Hosts::new();
-    let [start, client_commands] = &blocks(&page, "Deploy", "sh")[..2] else { panic!("two blocks") };
+    let [start, client_commands] = &blocks(&page, "Deploy", "sh")[..2] else {
+        panic!("expected two code blocks")
+    };
     let bootstrap = |hosts: &mut Hosts| {
         (0..HOSTS).for_each(|host| drop(hosts.run_script(host, start)));
         hosts.await_group();

@@ -2,9 +2,9 @@
 
 use electrode::fabric::NetNs;
 
-use paxos_demo::cluster::ready::ReadyFile;
+use paxos_demo::lab::cluster::ready::ReadyFile;
 use paxos_demo::message;
-use paxos_demo::state_machine::COMMAND_HEADER_BYTES;
+use paxos_demo::store::COMMAND_HEADER_BYTES;
 use std::fs::File;
 use std::io::Read;
 use std::os::fd::FromRawFd;
@@ -149,7 +149,7 @@ fn ready_file_tracks_replicas() {
 
     let pid = cluster.0.id();
     let others = children(pid);
-    assert_eq!(others.len(), 2, "the dead one was reaped");
+    assert_eq!(others.len(), 2, "the killed replica was reaped");
     signal(pid, libc::SIGINT);
     assert_eq!(cluster.exit_code(), Some(0));
     assert!(others.iter().all(|pid| !alive(*pid)));
@@ -175,7 +175,7 @@ fn supervisor_restarts_dead_replica() {
     let mut client = Redis::connect(ready.replicas[0].resp.parse().unwrap());
     assert_eq!(client.call(&["SET", "k", "v"]), "+OK");
     cluster.terminate();
-    assert!(data.join("cluster.toml").exists(), "a directory that was given stays");
+    assert!(data.join("cluster.toml").exists(), "an explicit data directory is not removed");
 }
 
 /// Edits to cluster.toml survive later starts, including failed ones.
@@ -275,8 +275,8 @@ fn cluster_serves_over_ipv6() {
         let cluster = start(Spec { family: electrode::fabric::Family::V6, ..virtual_hosts(3, backend) });
         assert!(cluster.config().is_ipv6());
         let mut client = cluster.client().unwrap();
-        let room = message::part_bytes_max(cluster.config().payload_bytes_max as usize);
-        let value = vec![7; room - COMMAND_HEADER_BYTES - b"k".len()];
+        let capacity = message::part_bytes_max(cluster.config().payload_bytes_max as usize);
+        let value = vec![7; capacity - COMMAND_HEADER_BYTES - b"k".len()];
         for _ in 0..20 {
             client.put(b"k", &value).unwrap();
             assert_eq!(client.get(b"k").unwrap().as_deref(), Some(&value[..]));
@@ -301,14 +301,14 @@ fn check_validates_config_for_this_host() {
     let temp = tempfile::tempdir().unwrap();
     let [file, keys] = ["cluster.toml", "keys.toml"].map(|name| temp.path().join(name));
     // This address is reserved for documentation. Nothing is sent to it.
-    let elsewhere = "203.0.113.1:7100";
-    let own = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
-    let is_connected = own.connect(elsewhere).is_ok();
-    let local = own.local_addr().unwrap();
-    drop(own);
-    let own =
+    let remote = "203.0.113.1:7100";
+    let socket = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
+    let is_connected = socket.connect(remote).is_ok();
+    let local = socket.local_addr().unwrap();
+    drop(socket);
+    let socket =
         std::net::UdpSocket::bind(if is_connected { local } else { "127.0.0.1:0".parse().unwrap() }).unwrap();
-    let members = vec![own.local_addr().unwrap(), elsewhere.parse().unwrap()];
+    let members = vec![socket.local_addr().unwrap(), remote.parse().unwrap()];
     let mut group = electrode_replica::Group::new(1, members);
     group.key_file = Some("keys.toml".into());
     group.save(&file).unwrap();
@@ -317,7 +317,7 @@ fn check_validates_config_for_this_host() {
     refused("cannot read the key file");
     assert!(run(&["key", "new", keys.to_str().unwrap()]).status.success());
     refused("cannot bind");
-    drop(own);
+    drop(socket);
     if !is_connected {
         return refused("is reachable only from this host");
     }

@@ -7,15 +7,15 @@ use std::time::Duration;
 use clap::Parser;
 use electrode::fabric::LinkFaults;
 use electrode::inspect::{ObjectKind, still_loaded};
-use paxos_demo::bench::progress::Progress;
 use paxos_demo::cli::{Cli, Command, SoakArgs};
-use paxos_demo::measure::process_cpu;
-use paxos_demo::report::Host;
+use paxos_demo::lab::bench::progress::Progress;
+use paxos_demo::lab::measure::process_cpu;
+use paxos_demo::lab::report::Host;
+use paxos_demo::lab::soak::accounting::{Equation, balance};
+use paxos_demo::lab::soak::cut::Cut;
+use paxos_demo::lab::soak::leftovers::Resources;
+use paxos_demo::lab::soak::sample::Usage;
 use paxos_demo::soak;
-use paxos_demo::soak::accounting::{Equation, balance};
-use paxos_demo::soak::cut::Cut;
-use paxos_demo::soak::leftovers::Resources;
-use paxos_demo::soak::sample::Usage;
 
 use crate::harness::*;
 
@@ -39,16 +39,16 @@ fn short_soak_has_no_findings() {
         assert_eq!(report["host"]["commit"], "abcdef");
         assert!(report["requests"].as_u64().unwrap() > 0);
         assert_eq!(report["equations"].as_array().unwrap().len(), equations);
-        let held = report["held"].as_array().unwrap();
+        let usage = report["held"].as_array().unwrap();
         assert!(
-            held.len() == 3 && held.iter().all(|samples| samples.as_array().unwrap().len() > 1),
-            "{held:?}"
+            usage.len() == 3 && usage.iter().all(|samples| samples.as_array().unwrap().len() > 1),
+            "{usage:?}"
         );
     }
 }
 
-const PREPARES: &str = "every Prepare and Commit was judged once by a follower";
-const ACKS: &str = "every ack was judged once by the leader";
+const PREPARES: &str = "every Prepare and Commit got one verdict at a follower";
+const ACKS: &str = "every ack got one verdict at the leader";
 const MESSAGES: &str = "every message between members was read";
 
 /// Returns the accounting equations after one link has silently lost at least ten Prepares or acks.
@@ -66,11 +66,11 @@ fn equations_with_lossy_link(backend: BackendChoice, from: usize, to: usize) -> 
         soak::load(&mut cluster, 16, Duration::from_secs(1), &stop, &mut progress).unwrap();
         faults.heal().unwrap();
         let equations = balance(&before, &Cut::take(&cluster, &stop).unwrap());
-        // A missing packet of another kind was either among the lost frames, or raised a counter that excuses any kind,
-        // as a stalled replica's full socket does.
-        let excused = equations.iter().filter(|equation| others.contains(&equation.name.as_str()));
-        let excused: i128 = excused.map(|equation| equation.difference).sum();
-        if i128::from(faults.counts().unwrap().lost) >= 10 + excused {
+        // Packets of other kinds may be among the lost frames. They may also have raised a drop counter that the accounting
+        // accepts for any kind, such as a stalled replica's socket overflow. Either way, they must not count towards the ten.
+        let other_losses = equations.iter().filter(|equation| others.contains(&equation.name.as_str()));
+        let other_losses: i128 = other_losses.map(|equation| equation.difference).sum();
+        if i128::from(faults.counts().unwrap().lost) >= 10 + other_losses {
             return equations;
         }
     }
@@ -97,7 +97,7 @@ fn uncounted_packet_loss_is_detected() {
 }
 
 /// A cluster whose soak load has ended.
-struct Soaked {
+struct FinishedSoak {
     cluster: Cluster,
     before: Cut,
     loaded: soak::Loaded,
@@ -105,8 +105,8 @@ struct Soaked {
     args: SoakArgs,
 }
 
-impl Soaked {
-    /// Runs the load for `seconds`, or until a replica dies. `meanwhile` runs concurrently with the last replica's PID.
+impl FinishedSoak {
+    /// Runs the load for `seconds`, or until a replica dies. Calls `meanwhile` on another thread, with the last replica's PID.
     fn run(seconds: f64, meanwhile: impl FnOnce(u32) + Send) -> Self {
         let line = format!("paxos-demo soak --replicas 3 --clients 4 --backend udp --seconds {seconds}");
         let Command::Soak(args) = Cli::parse_from(line.split_whitespace()).command else { panic!() };
@@ -136,10 +136,10 @@ impl Soaked {
 #[test]
 fn samples_are_kept_when_accounting_fails() {
     require_root!();
-    let mut soaked = Soaked::run(0.2, |_| {});
-    signal(soaked.cluster.pid(2).unwrap(), libc::SIGKILL);
-    wait_until("the replica to exit", || soaked.cluster.has_ended(2));
-    assert!(soaked.report().held.iter().all(|held| !held.is_empty()));
+    let mut finished = FinishedSoak::run(0.2, |_| {});
+    signal(finished.cluster.pid(2).unwrap(), libc::SIGKILL);
+    wait_until("the replica to exit", || finished.cluster.has_ended(2));
+    assert!(finished.report().held.iter().all(|usage| !usage.is_empty()));
 }
 
 #[test]
@@ -149,13 +149,13 @@ fn samples_are_kept_when_replica_dies_under_load() {
     // A busy machine can delay the first sample, so retry with later kills. Each kill falls between two
     // samples, which are one second apart.
     for seconds in [2.5, 4.5, 8.5, 16.5, 32.5] {
-        let soaked = Soaked::run(600.0, move |pid| {
+        let finished = FinishedSoak::run(600.0, move |pid| {
             std::thread::sleep(Duration::from_secs_f64(seconds));
             signal(pid, libc::SIGKILL);
         });
-        let report = soaked.report();
+        let report = finished.report();
         assert!(report.seconds < 600.0 && report.requests > 0, "{report:?}");
-        if report.held.iter().all(|held| !held.is_empty()) {
+        if report.held.iter().all(|usage| !usage.is_empty()) {
             return;
         }
     }
@@ -183,8 +183,8 @@ fn interrupted_soak_cleans_up() {
             let busy = |pid: &u32| process_cpu(*pid).is_ok_and(|cpu| cpu.total() >= cpu_time);
             (replicas.len() == 3 && replicas.iter().all(busy)).then_some(replicas)
         });
-        let held: Vec<_> = replicas.iter().filter_map(|pid| Usage::read(*pid).ok()).collect();
-        assert!(cpu_time.is_zero() || held.iter().all(|held| !held.maps.is_empty()), "{held:?}");
+        let usage: Vec<_> = replicas.iter().filter_map(|pid| Usage::read(*pid).ok()).collect();
+        assert!(cpu_time.is_zero() || usage.iter().all(|usage| !usage.maps.is_empty()), "{usage:?}");
         signal(soak.id(), libc::SIGINT);
         let output = soak.wait_with_output().unwrap();
         let error = stderr(&output);
@@ -197,7 +197,7 @@ fn interrupted_soak_cleans_up() {
             "no files and no partial report are left"
         );
         wait_until("the maps to be freed", || {
-            let maps = held.iter().flat_map(|held| held.maps.iter().copied());
+            let maps = usage.iter().flat_map(|usage| usage.maps.iter().copied());
             still_loaded(ObjectKind::Map, maps).unwrap().is_empty()
         });
     }
@@ -208,15 +208,15 @@ fn leftover_resources_are_detected() {
     require_root!();
     let spec = virtual_hosts(3, BackendChoice::Ebpf);
     let cluster = soak::start(spec, &Stop::default()).unwrap();
-    let held: Vec<_> = (0..3).map(|id| Usage::read(cluster.pid(id).unwrap()).unwrap()).collect();
-    for held in &held {
-        assert!(!held.maps.is_empty() && !held.programs.is_empty() && held.descriptors > 3, "{held:?}");
+    let usage: Vec<_> = (0..3).map(|id| Usage::read(cluster.pid(id).unwrap()).unwrap()).collect();
+    for usage in &usage {
+        assert!(!usage.maps.is_empty() && !usage.programs.is_empty() && usage.descriptors > 3, "{usage:?}");
     }
-    let traces = Resources::of(&cluster, held.iter()).unwrap();
-    let left = traces.left_now().unwrap();
+    let resources = Resources::of(&cluster, usage.iter()).unwrap();
+    let leftovers = resources.left_now().unwrap();
     for what in ["process", "directory", "namespace", "BPF program", "BPF map", "BPF link"] {
-        assert!(left.iter().any(|text| text.contains(what)), "{what}: {left:?}");
+        assert!(leftovers.iter().any(|text| text.contains(what)), "{what}: {leftovers:?}");
     }
     drop(cluster);
-    assert_eq!(traces.left().unwrap(), [""; 0]);
+    assert_eq!(resources.left().unwrap(), [""; 0]);
 }

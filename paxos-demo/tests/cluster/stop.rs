@@ -10,7 +10,7 @@ use electrode::fabric::{Fabric, FabricConfig};
 use electrode::types::{ReplicaSet, View};
 use electrode::wire::Origin;
 use paxos_demo::message::{self, Packet};
-use paxos_demo::session::Group;
+use paxos_demo::store::session::Group;
 use zerocopy::IntoBytes;
 
 use crate::harness::*;
@@ -199,19 +199,19 @@ fn replica_in_another_namespace_is_not_signalled() {
     let host = fabric.host(0).netns();
     let socket = host.run(|| UdpSocket::bind(cluster.config().replicas[0])).unwrap().unwrap();
     let pid = cluster.pid(0).unwrap();
-    let outside = fabric.host(1).netns().path();
+    let other_netns = fabric.host(1).netns().path();
     let text = with_fake_replica(socket, &config, pid, || {
-        stop(&config, 0, &["--force", "--netns", outside.to_str().unwrap()])
+        stop(&config, 0, &["--force", "--netns", other_netns.to_str().unwrap()])
     });
     assert!(text.contains("does not run here") && alive(pid), "{text}");
 
-    let own = cluster.client_netns().unwrap();
-    let (code, text) = stop(&config, 0, &["--netns", own.to_str().unwrap()]);
+    let client_netns = cluster.client_netns().unwrap();
+    let (code, text) = stop(&config, 0, &["--netns", client_netns.to_str().unwrap()]);
     assert_eq!(code, Some(0), "{text}");
     assert!(cluster.has_ended(0));
 }
 
-/// Otherwise a client that retries at another replica would execute it twice.
+/// If the stopping replica executed the request, a retry at another replica would apply it twice.
 #[test]
 fn unanswered_redis_request_is_not_executed_on_shutdown() {
     let mut cluster = start(Spec { resp_port: Some(free_ports(3)), ..loopback(3) });

@@ -8,12 +8,12 @@ use std::process::{Child, Command, Stdio};
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, View};
-use paxos_demo::log::LogEntry;
-use paxos_demo::storage::{Opened, StorageError, open};
+use electrode_replica::core::log::LogEntry;
+use electrode_replica::storage::{Opened, StorageError, open};
 
 use crate::harness::*;
 
-const DIRECTORY: &str = "ELECTRODE_TEST_STORAGE";
+const DATA_DIR_ENV: &str = "ELECTRODE_TEST_STORAGE";
 const KILLS: usize = 20;
 
 /// Returns a deterministic batch for `op`.
@@ -48,7 +48,7 @@ fn child(mut command: Command, name: &str, dir: &Path) -> Child {
     command
         .args(electrode_testkit::only(&format!("storage::{name}")))
         .arg("--test-threads=1")
-        .env(DIRECTORY, dir)
+        .env(DATA_DIR_ENV, dir)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn()
@@ -57,7 +57,7 @@ fn child(mut command: Command, name: &str, dir: &Path) -> Child {
 
 /// Writes a line to the parent, bypassing the test harness's output capture.
 fn report(line: std::fmt::Arguments) {
-    writeln!(std::io::stdout(), "{line}").expect("the parent listens");
+    writeln!(std::io::stdout(), "{line}").expect("the parent reads stdout");
 }
 
 /// A WAL segment without its preallocated padding.
@@ -68,7 +68,7 @@ pub fn unpadded(segment: &[u8]) -> &[u8] {
 #[test]
 #[ignore = "the child of durable_ops_survive_kill"]
 fn child_appends_until_it_is_killed() {
-    let dir = PathBuf::from(std::env::var_os(DIRECTORY).expect("started by its parent"));
+    let dir = PathBuf::from(std::env::var_os(DATA_DIR_ENV).expect("started by its parent"));
     let mut opened = open_at(&dir).unwrap();
     let mut end = verify(&opened);
     let mut view = opened.persisted.view.0;
@@ -110,7 +110,7 @@ fn durable_ops_survive_kill() {
         let mut child = child(command, "child_appends_until_it_is_killed", dir.path());
         let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
         let mut left = fastrand::usize(1..150);
-        // Keep reading after the kill, because every line that the child wrote is a promise.
+        // Keep reading after the kill, because everything that the child reported must be durable.
         for line in lines.map_while(Result::ok) {
             let words: Vec<&str> = line.split(' ').collect();
             match words[..] {
@@ -126,13 +126,13 @@ fn durable_ops_survive_kill() {
                 child.kill().unwrap();
             }
         }
-        assert!(!child.wait().unwrap().success(), "it was killed");
+        assert!(!child.wait().unwrap().success(), "the child was killed");
         assert_eq!(left, 0, "the child exited early");
         let opened = open_at(dir.path()).unwrap();
         let end = verify(&opened);
         assert!(end >= durable, "kill {kill}: {durable} was on disk, {end} is found");
         assert!(opened.snapshot.map_or(0, |(op, _)| op.0) >= snapshot);
-        assert!(opened.persisted.view >= View(view), "a view is forgotten");
+        assert!(opened.persisted.view >= View(view), "a persisted view was lost");
         assert!(opened.persisted.incarnation > incarnation);
         incarnation = opened.persisted.incarnation;
     }
@@ -142,7 +142,7 @@ fn durable_ops_survive_kill() {
 #[test]
 #[ignore = "the child of full_disk_fails_storage_without_data_loss"]
 fn child_fills_the_disk() {
-    let dir = PathBuf::from(std::env::var_os(DIRECTORY).expect("started by its parent"));
+    let dir = PathBuf::from(std::env::var_os(DATA_DIR_ENV).expect("started by its parent"));
     let data = dir.join("r0");
     std::fs::write(dir.join("other"), vec![1; 3 << 20]).unwrap();
     let mut opened = open_at(&data).unwrap();

@@ -1,10 +1,10 @@
 //! Errors that abort a benchmark's load.
 
-use paxos_demo::bench::BenchError;
-use paxos_demo::bench::progress::Progress;
-use paxos_demo::bench::under_load::{Watch, under_load};
-use paxos_demo::cluster::ClusterError;
-use paxos_demo::workload::Load;
+use paxos_demo::lab::bench::BenchError;
+use paxos_demo::lab::bench::progress::Progress;
+use paxos_demo::lab::bench::under_load::{Watch, under_load};
+use paxos_demo::lab::cluster::ClusterError;
+use paxos_demo::lab::workload::Load;
 
 use crate::harness::*;
 

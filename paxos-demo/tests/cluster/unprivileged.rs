@@ -25,7 +25,7 @@ fn in_all_threads(pid: u32, field: &str) -> Vec<String> {
     let value = |task: std::fs::DirEntry| {
         let status = std::fs::read_to_string(task.path().join("status")).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-        line.expect("the field").trim().to_owned()
+        line.expect("the field exists").trim().to_owned()
     };
     tasks.map(|task| value(task.unwrap())).collect()
 }
@@ -138,12 +138,12 @@ fn unprivileged_replicas_use_fast_path_and_clean_up() {
 }
 
 /// Virtual hosts and a copy of the binary that any user can execute.
-struct Site {
+struct Testbed {
     fabric: Fabric,
     dir: tempfile::TempDir,
 }
 
-impl Site {
+impl Testbed {
     fn new() -> Self {
         use std::os::unix::fs::PermissionsExt;
 
@@ -204,7 +204,7 @@ fn ambient_capabilities_are_used_and_dropped() {
     if !isolated() {
         return;
     }
-    let site = Site::new();
+    let testbed = Testbed::new();
     let uid = nobody();
     let uid_text = uid.to_string();
     let as_nobody = ["--reuid", &uid_text, "--regid", &uid_text, "--clear-groups"];
@@ -212,22 +212,22 @@ fn ambient_capabilities_are_used_and_dropped() {
         [&as_nobody[..], &["--inh-caps", capabilities, "--ambient-caps", capabilities]].concat()
     };
     for tc in mechanisms().into_iter().map(TcChoice::as_str) {
-        let data = site.data_dir(tc, uid);
+        let data = testbed.data_dir(tc, uid);
         let all = with("+bpf,+net_admin,+perfmon");
-        let replica = start_replica(site.replica(&all, &data, &["--tc", tc]));
+        let replica = start_replica(testbed.replica(&all, &data, &["--tc", tc]));
         assert_unprivileged(replica.0.id());
         replica.terminate();
-        assert_eq!(attachments_in(site.fabric.host(0).netns()), [""; 0], "{tc}");
+        assert_eq!(attachments_in(testbed.fabric.host(0).netns()), [""; 0], "{tc}");
     }
 
     // The error names the missing capabilities.
-    let data = site.data_dir("data", uid);
-    let error = site.start_error(&with("+bpf,+net_admin"), &data, &[]);
+    let data = testbed.data_dir("data", uid);
+    let error = testbed.start_error(&with("+bpf,+net_admin"), &data, &[]);
     assert!(error.contains("CAP_PERFMON") && !error.contains("CAP_NET_ADMIN,"), "{error}");
-    let error = site.start_error(&as_nobody, &data, &[]);
+    let error = testbed.start_error(&as_nobody, &data, &[]);
     assert!(error.contains("CAP_BPF, CAP_NET_ADMIN, CAP_PERFMON"), "{error}");
     // Only root can switch users.
-    let error = site.start_error(&as_nobody, &data, &["--user", "daemon"]);
+    let error = testbed.start_error(&as_nobody, &data, &["--user", "daemon"]);
     assert!(error.contains("only root") && error.contains(USER), "{error}");
 }
 
@@ -237,15 +237,15 @@ fn directory_of_another_user_is_rejected() {
     if !isolated() {
         return;
     }
-    let site = Site::new();
-    let root_owned = site.data_dir("roots", 0);
-    let error = site.start_error(&[], &root_owned, &["--user", USER]);
+    let testbed = Testbed::new();
+    let root_owned = testbed.data_dir("root-owned", 0);
+    let error = testbed.start_error(&[], &root_owned, &["--user", USER]);
     for part in [USER, "chown", &root_owned.display().to_string()] {
         assert!(error.contains(part), "no {part} in {error}");
     }
-    let error = site.start_error(&[], &root_owned, &["--user", "no-such-user"]);
+    let error = testbed.start_error(&[], &root_owned, &["--user", "no-such-user"]);
     assert!(error.contains("no-such-user"), "{error}");
-    assert_eq!(attachments_in(site.fabric.host(0).netns()), [""; 0]);
+    assert_eq!(attachments_in(testbed.fabric.host(0).netns()), [""; 0]);
 }
 
 /// `--user` also sets the real user and the groups if the effective user already matches.
@@ -255,13 +255,13 @@ fn user_flag_sets_real_user_and_groups() {
     if !isolated() {
         return;
     }
-    let site = Site::new();
+    let testbed = Testbed::new();
     let uid = nobody();
-    let data = site.data_dir("data", uid);
+    let data = testbed.data_dir("data", uid);
     // As for a setuid binary, the real user is root and root's groups are inherited.
     let euid = uid.to_string();
     let setpriv = ["--ruid", "0", "--euid", &euid, "--groups", "4,27"];
-    let replica = start_replica(site.replica(&setpriv, &data, &["--user", USER]));
+    let replica = start_replica(testbed.replica(&setpriv, &data, &["--user", USER]));
     assert_unprivileged(replica.0.id());
     for groups in in_all_threads(replica.0.id(), "Groups") {
         assert!(groups.split_whitespace().all(|group| group != "4" && group != "27"), "{groups}");
@@ -277,19 +277,19 @@ fn chown_rejects_links_and_foreign_files() {
     require_root!();
     let dir = tempfile::tempdir().unwrap();
     let [created, target, link, hard_link] =
-        ["made", "treasure", "link", "twin"].map(|name| dir.path().join(name));
+        ["created", "target", "link", "hard-link"].map(|name| dir.path().join(name));
     let owner = |path: &Path| std::fs::symlink_metadata(path).unwrap().uid();
     std::fs::create_dir(&created).unwrap();
     std::fs::create_dir(&target).unwrap();
     symlink(&target, &link).unwrap();
-    paxos_demo::privileges::give_to(USER, &created).unwrap();
+    paxos_demo::privileges::chown_to_user(USER, &created).unwrap();
     assert_eq!(owner(&created), nobody());
     // The directory no longer belongs to root.
-    paxos_demo::privileges::give_to("root", &created).expect_err("another user's directory");
-    paxos_demo::privileges::give_to(USER, &link).expect_err("a link");
+    paxos_demo::privileges::chown_to_user("root", &created).expect_err("another user's directory");
+    paxos_demo::privileges::chown_to_user(USER, &link).expect_err("a link");
     std::fs::write(dir.path().join("secret"), "x").unwrap();
     std::fs::hard_link(dir.path().join("secret"), &hard_link).unwrap();
-    paxos_demo::privileges::give_to(USER, &hard_link).expect_err("a hard link");
+    paxos_demo::privileges::chown_to_user(USER, &hard_link).expect_err("a hard link");
     assert_eq!((owner(&target), owner(&link), owner(&hard_link)), (0, 0, 0));
 
     // A cluster does not follow a symlink in its data directory either.

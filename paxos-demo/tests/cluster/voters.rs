@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use paxos_demo::session::Group;
+use paxos_demo::store::session::Group;
 
 use crate::harness::*;
 
@@ -64,22 +64,23 @@ fn voters_change_under_writes(backend: BackendChoice) {
     for id in [0, 1] {
         cluster.kill(id).unwrap();
     }
-    let first = leader(&cluster);
-    assert!(first > 1, "replica {first} has no vote");
-    cluster.kill(first).unwrap();
+    let first_leader = leader(&cluster);
+    assert!(first_leader > 1, "replica {first_leader} is a learner");
+    cluster.kill(first_leader).unwrap();
     let mut client = cluster.client().unwrap();
     assert_keys(&mut client, written);
     // Demoting a second voter would leave no quorum.
-    let second = wait_for("the next leader", || poll_leader(&cluster).filter(|id| *id != first));
-    let refused = operator.try_run(&["remove", &second.to_string()]).unwrap_err();
+    let second_leader =
+        wait_for("the next leader", || poll_leader(&cluster).filter(|id| *id != first_leader));
+    let refused = operator.try_run(&["remove", &second_leader.to_string()]).unwrap_err();
     assert!(refused.contains("bring one back first"), "{refused}");
-    cluster.restart(first).unwrap();
+    cluster.restart(first_leader).unwrap();
     wait_for("the restarted voter", || {
         let statuses = poll_statuses(&cluster);
-        let restarted = statuses[first].as_ref()?;
+        let restarted = statuses[first_leader].as_ref()?;
         (restarted.replica.role == RoleName::Follower && !restarted.replica.observes).then_some(())
     });
-    cluster.kill(second).unwrap();
+    cluster.kill(second_leader).unwrap();
     client.put(b"last", b"written").unwrap();
 }
 
@@ -99,7 +100,7 @@ fn replace_voters(initial: usize, backend: BackendChoice) {
     let [writer, mut client] =
         [(); 2].map(|()| Client::over(cluster.client_socket().unwrap(), Group::new(&config)));
     let new = [initial, initial + 1].map(|id| id.to_string());
-    let newcomers = new.each_ref().map(|id| {
+    let new_members = new.each_ref().map(|id| {
         let mut command = cli(&format!("replica --id {id} --bootstrap --backend udp --config"));
         command.arg(&file).arg("--netns").arg(host.netns().path());
         command.arg("--data-dir").arg(file.with_file_name(format!("new-{id}")));
@@ -122,14 +123,14 @@ fn replace_voters(initial: usize, backend: BackendChoice) {
         }
         if initial == 1 {
             // Replica 0 started as the only voter, but must now delay its shutdown while another voter is down.
-            signal(newcomers[1].0.id(), libc::SIGSTOP);
+            signal(new_members[1].0.id(), libc::SIGSTOP);
             for (signal_number, expected) in
                 [(libc::SIGTERM, "delaying shutdown"), (libc::SIGURG, "not stopping")]
             {
                 signal(cluster.pid(0).unwrap(), signal_number);
                 wait_for_log(&cluster, 0, expected);
             }
-            signal(newcomers[1].0.id(), libc::SIGCONT);
+            signal(new_members[1].0.id(), libc::SIGCONT);
         }
         for id in 0..initial {
             wait_for("the demotion", || operator.try_run(&["remove", &id.to_string()]).ok());
@@ -168,10 +169,10 @@ fn removed_member_gets_no_traffic(backend: BackendChoice) {
 
     let members = client.group().members().to_vec();
     let socket = host_netns(&cluster, 3).run(|| std::net::UdpSocket::bind(members[3])).unwrap().unwrap();
-    let first = leader(&cluster);
-    cluster.kill(first).unwrap();
+    let first_leader = leader(&cluster);
+    cluster.kill(first_leader).unwrap();
     client.put(b"key", b"during").unwrap();
-    cluster.restart(first).unwrap();
+    cluster.restart(first_leader).unwrap();
     wait_until("every log to be compacted", || {
         client.put(b"key", b"after").unwrap();
         let statuses = poll_statuses(&cluster);

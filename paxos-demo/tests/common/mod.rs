@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use electrode_testkit::by_tier;
 use paxos_demo::cli::BackendChoice;
-use paxos_demo::cluster::{Cluster, Spec};
-use paxos_demo::stop::Stop;
+use paxos_demo::lab::cluster::{Cluster, Spec};
+use paxos_demo::lab::stop::Stop;
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
 pub use self::privileged::privileged;

@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 use crate::common::{Redis, TIMEOUT, wait_for};
 use electrode::types::{OpNumber, ReplicaId, View};
 use electrode_replica::Membership;
+use electrode_replica::client::node_status::NodeStatus;
+use electrode_replica::core::status::RoleName;
+use electrode_replica::{ClusterConfig, Durability};
 use paxos_demo::batch;
-use paxos_demo::client::{Client, open_socket};
-use paxos_demo::cluster::process::ReplicaProcess;
-use paxos_demo::config::{ClusterConfig, Durability};
-use paxos_demo::node::NodeStatus;
+use paxos_demo::lab::cluster::process::ReplicaProcess;
 use paxos_demo::replica::CLIENT_SESSIONS_MAX;
 use paxos_demo::service::Service;
-use paxos_demo::session::{Group, Session, Step};
-use paxos_demo::state_machine::{Command, Outcome};
-use paxos_demo::status::RoleName;
 use paxos_demo::storage::{self, Opened};
+use paxos_demo::store::client::{Client, open_socket};
+use paxos_demo::store::session::{Group, Session, Step};
+use paxos_demo::store::{Command, Outcome};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
@@ -67,7 +67,8 @@ struct Fixture {
 impl Fixture {
     /// Copies the configuration and data directories in `from`.
     fn copy(from: &Path) -> Self {
-        let lock = wait_for("the addresses", || TcpListener::bind("127.83.19.100:7411").ok());
+        let lock =
+            wait_for("the lock on the fixed addresses", || TcpListener::bind("127.83.19.100:7411").ok());
         let dir = tempfile::tempdir().unwrap();
         copy_files(from, dir.path());
         for replica in ["r0", "r1", "r2", "r3"].iter().filter(|replica| from.join(replica).exists()) {
@@ -110,10 +111,10 @@ impl Fixture {
     /// Waits until the group has a leader and all replicas have the same state, and returns their statuses.
     fn await_converged(&mut self) -> Vec<NodeStatus> {
         let mut client = Client::open(Group::new(&self.config)).unwrap();
-        wait_for("a group that agrees", || {
+        wait_for("the replicas to converge", || {
             for replica in &mut self.replicas {
                 let exit_status = replica.exited().unwrap();
-                assert!(exit_status.is_none(), "a replica ended: {}", replica.log_tail());
+                assert!(exit_status.is_none(), "a replica exited: {}", replica.log_tail());
             }
             let all = client.statuses(Duration::from_secs(1)).unwrap();
             let all: Vec<_> = all.into_iter().collect::<Option<_>>()?;
@@ -191,7 +192,11 @@ fn group_resumes_from_old_data() {
 
 #[test]
 fn changed_membership_survives_upgrade() {
-    let mut fixture = resume("f95738f/disk");
+    ["f95738f/disk", "7a7c6d0b/disk"].into_iter().for_each(check_membership);
+}
+
+fn check_membership(name: &str) {
+    let mut fixture = resume(name);
     let members = fixture.membership().list().unwrap();
     assert_eq!(members.iter().map(|member| member.votes).collect::<Vec<_>>(), [true, true, false, true]);
     // Replicas 0 and 3 are a quorum of the stored voters, but not of the voters in cluster.toml.
@@ -234,7 +239,7 @@ fn resume(name: &str) -> Fixture {
 
 #[test]
 fn replay_reproduces_old_state() {
-    ["a601d3f/disk", "f95738f/disk"].into_iter().for_each(check_replay);
+    ["a601d3f/disk", "f95738f/disk", "7a7c6d0b/disk"].into_iter().for_each(check_replay);
 }
 
 fn check_replay(name: &str) {
@@ -291,14 +296,11 @@ fn write_data() {
     fixture.membership().promote(3).unwrap();
     write_snapshot_keys(&fixture);
     fixture.await_converged();
-    fixture.replicas.clear();
-    take_snapshots(&fixture);
-    fixture.start(&[]);
-    fixture.await_converged();
+    take_snapshots(&mut fixture);
     fixture.membership().demote(2).unwrap();
     write_log_keys_and_record(&mut fixture, &to);
     wait_for("the sync watermarks", || {
-        (0..4).all(|id| fixture.data(id).join("synced.json").exists()).then_some(())
+        (0..4).all(|id| fixture.data(id).join("watermark").exists()).then_some(())
     });
     fixture.replicas.clear();
     (0..4).for_each(|id| copy_files(&fixture.data(id), &to.join(format!("r{id}"))));
@@ -311,13 +313,15 @@ fn write_snapshot_keys(fixture: &Fixture) {
     assert_eq!(redis.call(&["MSET", "early", "bird", "empty", "", "key with blanks", "1 2"]), "+OK");
 }
 
-/// Compacts each log into a snapshot. A replica does so only at 64 MiB, which is too large for test data.
-fn take_snapshots(fixture: &Fixture) {
+/// Replaces each replica, so that it stores a snapshot. Otherwise it would take 64 MiB of writes, which is too much for test data.
+fn take_snapshots(fixture: &mut Fixture) {
     for id in 0..fixture.config.replicas.len() {
-        let mut opened = fixture.open(id);
-        let (service, op) = replay(&opened, OpNumber(u64::MAX));
-        let snapshot = (op, service.snapshot(op).encode());
-        opened.storage.install(opened.persisted.last_normal_view, op, Some(snapshot), &[]).unwrap();
+        // Donors send a snapshot only once they have compacted their logs in memory.
+        std::thread::sleep(Duration::from_secs(2));
+        fixture.replicas[id].kill().unwrap();
+        std::fs::remove_dir_all(fixture.data(id)).unwrap();
+        fixture.replicas[id] = fixture.replica(id, &["--replace"]);
+        fixture.await_converged();
     }
 }
 

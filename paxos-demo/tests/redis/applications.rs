@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use paxos_demo::config::Durability;
+use electrode_replica::Durability;
 
 use super::common::{StopOnDrop, TIMEOUT, wait_for, with_long_timeouts};
 use super::scripts::RELEASE;
@@ -20,8 +20,8 @@ const DELETE: &str = "local cursor, deleted = '0', 0
     until cursor == '0'
     return deleted";
 
-/// Views can change, but requests do not time out.
-fn on_disk() -> Cluster {
+/// Starts a `disk` mode cluster in which views can change, but requests do not time out.
+fn disk_cluster() -> Cluster {
     let mut spec = spec();
     (spec.durability, spec.timeouts.request_timeout_ms) = (Durability::Disk, 120_000);
     start(spec)
@@ -65,7 +65,7 @@ fn a_token_bucket_sees_time_advance_across_replicas() {
         assert(now >= bucket[2], 'time went backwards')
         redis.call('set', KEYS[1], cjson.encode({bucket[1] + 1, now}), 'px', 600000)
         return bucket[1] + 1";
-    assert_counted(&contend(&on_disk(), 3, &[BUCKET; 60], 10));
+    assert_counted(&contend(&disk_cluster(), 3, &[BUCKET; 60], 10));
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn a_script_that_fails_or_is_slow_does_not_affect_its_round() {
 
 #[test]
 fn shared_rounds_execute_once_across_a_failover() {
-    let mut cluster = on_disk();
+    let mut cluster = disk_cluster();
     let mut clients: Vec<_> = (0..20).map(|n| connect(&cluster, 1 + n % 2)).collect();
     let requests = request(&[b"EVAL", COUNT.as_bytes(), b"1", b"hot"]).repeat(50);
     clients.iter_mut().for_each(|client| client.send(&requests));
@@ -110,7 +110,7 @@ fn shared_rounds_execute_once_across_a_failover() {
 
 #[test]
 fn a_loaded_script_runs_on_every_replica_until_it_is_flushed() {
-    let mut cluster = on_disk();
+    let mut cluster = disk_cluster();
     let long = format!("{COUNT} -- {}", "x".repeat(100_000));
     let hash = connect(&cluster, 1).call(&["SCRIPT", "LOAD", &long]);
     let run = ["EVALSHA", &hash.to_uppercase(), "1", "n"];
@@ -135,7 +135,7 @@ fn a_loaded_script_runs_on_every_replica_until_it_is_flushed() {
 
 #[test]
 fn an_aborted_transaction_flushes_no_scripts() {
-    let cluster = on_disk();
+    let cluster = disk_cluster();
     let [mut client, mut other, _] = clients(&cluster);
     let hash = client.call(&["SCRIPT", "LOAD", "return 1"]);
     client.send(b"WATCH k\r\nSET k v\r\nMULTI\r\nSCRIPT FLUSH\r\nEXEC\r\n");
@@ -212,7 +212,7 @@ fn send_and_close(cluster: &Cluster, requests: &str) -> TcpStream {
 
 #[test]
 fn retries_stop_when_the_client_has_disconnected() {
-    let mut cluster = on_disk();
+    let mut cluster = disk_cluster();
     assert_eq!(connect(&cluster, 1).call(&["SET", "other", "v"]), "+OK");
     // Restarted without a quorum, this replica cannot lead, and so cannot log a request.
     (0..3).for_each(|id| cluster.kill(id).unwrap());
@@ -240,7 +240,7 @@ fn retries_stop_when_the_client_has_disconnected() {
 #[test]
 fn a_new_group_releases_a_lock_with_one_replica_down_and_the_others_restarted() {
     for first in [&["WATCH", "lock"][..], &["EVAL", "return redis.call('set', 'k', 1)", "0"]] {
-        let mut cluster = on_disk();
+        let mut cluster = disk_cluster();
         await_version_3(&cluster);
         assert_eq!(connect(&cluster, 0).call(&["SET", "lock", "me", "NX"]), "+OK");
         (0..3).for_each(|id| cluster.kill(id).unwrap());
@@ -260,7 +260,7 @@ fn await_version_3(cluster: &Cluster) {
 
 #[test]
 fn scripts_run_below_protocol_version_3_and_are_replicated_after_the_upgrade() {
-    let mut cluster = on_disk();
+    let mut cluster = disk_cluster();
     let config = cluster.config_path();
     assert_eq!(connect(&cluster, 0).call(&["SET", "k", "v"]), "+OK");
     for id in 0..3 {

@@ -1,7 +1,7 @@
 //! Runs `redis-benchmark` against a cluster.
 
 use super::cluster;
-use paxos_demo::cluster::Cluster;
+use paxos_demo::lab::cluster::Cluster;
 use std::process::Command;
 
 fn benchmark(cluster: &Cluster, replica: usize) {

@@ -1,7 +1,7 @@
 //! Misbehaving clients must not stall the replica or exhaust its memory.
 
 use super::{Redis, cluster, common, connect, request};
-use paxos_demo::cluster::Cluster;
+use paxos_demo::lab::cluster::Cluster;
 use paxos_demo::redis::INPUT_BYTES_MAX;
 use paxos_demo::redis::wire::{ARGUMENT_BYTES_MAX, LINE_BYTES_MAX};
 use socket2::SockRef;

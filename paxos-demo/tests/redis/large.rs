@@ -2,7 +2,7 @@
 
 use super::{Redis, common, connect};
 use common::{free_ports, loopback, privileged, start, wait_for};
-use paxos_demo::cluster::{Cluster, Spec};
+use paxos_demo::lab::cluster::{Cluster, Spec};
 use std::net::TcpStream;
 
 const MIB: usize = 1 << 20;
@@ -65,7 +65,7 @@ fn a_mebibyte_over_udp() {
 
 #[test]
 fn a_mebibyte_over_ebpf() {
-    if !privileged("a_mebibyte_over_ebpf") {
+    if !privileged(&electrode_testkit::test_name()) {
         return;
     }
     let mut spec = loopback(3);

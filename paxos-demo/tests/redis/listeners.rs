@@ -8,8 +8,8 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Instant;
 
-use paxos_demo::cluster::Cluster;
-use paxos_demo::config::ClusterConfig;
+use electrode_replica::ClusterConfig;
+use paxos_demo::lab::cluster::Cluster;
 use paxos_demo::redis::Server;
 use paxos_demo::redis::certificate::Certificate;
 use paxos_demo::redis::connection::{self, Connection};

@@ -19,7 +19,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use common::{Redis, free_ports, loopback, request, start};
 use electrode_replica::wire::message;
-use paxos_demo::cluster::{Cluster, Spec};
+use paxos_demo::lab::cluster::{Cluster, Spec};
 use paxos_demo::store::COMMAND_HEADER_BYTES;
 
 fn spec() -> Spec {
@@ -115,7 +115,7 @@ fn a_pipeline_may_be_sent_whole_before_any_reply_is_read() {
 }
 
 #[test]
-fn beyond_the_buffer_each_remaining_request_of_a_pipeline_is_refused() {
+fn pipeline_beyond_buffer_limit_is_rejected() {
     assert!(send_whole_pipeline(10_000, 10_000) < 10_000);
 }
 
@@ -188,7 +188,7 @@ fn connection_limit_reserves_descriptors_for_replica() {
     assert_eq!(extra.reply(), "-ERR max number of clients reached");
     assert!(extra.is_closed());
 
-    // A view change writes files.
+    // Idle metrics connections must leave enough descriptors for a view change, which writes files.
     let (metrics, timeout) =
         (([127, 0, 0, 1], metrics_port + 1).into(), std::time::Duration::from_millis(1500));
     let _idle: Vec<_> =

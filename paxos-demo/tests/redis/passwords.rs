@@ -3,7 +3,7 @@
 use std::fs::{Permissions, set_permissions, write};
 use std::net::TcpListener;
 
-use paxos_demo::config::ClusterConfig;
+use electrode_replica::ClusterConfig;
 use paxos_demo::redis::Server;
 use paxos_demo::redis::listeners::Listeners;
 use paxos_demo::redis::passwords::Passwords;

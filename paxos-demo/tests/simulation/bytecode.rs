@@ -116,7 +116,7 @@ fn model_and_bytecode_agree() {
     assert!(missing.is_empty(), "no seed reached {missing:?}");
     assert!(
         coverage.lives > 5 * seed_count() && coverage.views > seed_count(),
-        "too little happened: {coverage:?}"
+        "insufficient coverage: {coverage:?}"
     );
     assert_eq!(bpf_objects(), 0, "programs or maps leaked");
 }

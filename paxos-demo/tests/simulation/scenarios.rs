@@ -69,7 +69,7 @@ fn every_scenario_fails_with_its_bug() {
 fn group_serves_if_any_member_reaches_quorum() {
     let links: Vec<_> = (0..5).flat_map(|a| (0..a).map(move |b| [a, b])).collect();
     let mut failures = Vec::new();
-    // An odd step samples every link both cut and whole.
+    // With an odd step, every link is cut in some samples and intact in others.
     for set in (0..1_u64 << links.len()).step_by(by_tier(13, 1)) {
         let cut: Vec<_> =
             links.iter().enumerate().filter(|(at, _)| set >> at & 1 == 1).map(|(_, link)| link).collect();
@@ -86,5 +86,5 @@ fn group_serves_if_any_member_reaches_quorum() {
         let outcome = Scenario::parse(&text).unwrap().run(set, Plants::NONE);
         failures.extend(outcome.spoiled.map(|failure| format!("without {cut:?}: {failure}")));
     }
-    assert!(failures.is_empty(), "{} of them:\n{}", failures.len(), failures.join("\n"));
+    assert!(failures.is_empty(), "{} partitions failed:\n{}", failures.len(), failures.join("\n"));
 }

@@ -30,7 +30,7 @@ pub struct Bounds {
     pub cpus: usize,
     /// Whether user space appends the Prepares that the kernel passes up (U8).
     pub slow_path: bool,
-    /// Whether leaders offer their log (NewState).
+    /// Whether leaders send their log by state transfer (NewState).
     pub state_transfer: bool,
     /// The planted bug, if any.
     pub bug: Option<Bug>,

@@ -32,7 +32,7 @@ struct Group {
     leader: usize,
     /// The leader's estimate of each clock, which advances with true time.
     reports: Vec<Option<u8>>,
-    stamped: u8,
+    cluster_time: u8,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,14 +63,14 @@ impl ClockModel {
     }
 }
 
-const NOT_AHEAD: &str = "the group's time is not ahead";
+const NOT_AHEAD: &str = "cluster time is not ahead of true time";
 
 impl Model for ClockModel {
     type State = Group;
     type Action = Step;
 
     fn init_states(&self) -> Vec<Group> {
-        vec![Group { now: 0, faulty_time: 0, leader: 0, reports: vec![None; self.members], stamped: 0 }]
+        vec![Group { now: 0, faulty_time: 0, leader: 0, reports: vec![None; self.members], cluster_time: 0 }]
     }
 
     fn actions(&self, group: &Group, steps: &mut Vec<Step>) {
@@ -93,7 +93,7 @@ impl Model for ClockModel {
             Step::Lead(member) => (group.leader, group.reports) = (member, vec![None; self.members]),
             Step::Stamp => {
                 group.receive_report(group.leader);
-                group.stamped = group.stamped.max(self.time(&group)?);
+                group.cluster_time = group.cluster_time.max(self.time(&group)?);
             }
         }
         Some(group)
@@ -101,8 +101,8 @@ impl Model for ClockModel {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always(NOT_AHEAD, |_, group: &Group| group.stamped <= group.now),
-            Property::sometimes("cluster time advances", |_, group: &Group| group.stamped == END),
+            Property::always(NOT_AHEAD, |_, group: &Group| group.cluster_time <= group.now),
+            Property::sometimes("cluster time advances", |_, group: &Group| group.cluster_time == END),
         ]
     }
 }

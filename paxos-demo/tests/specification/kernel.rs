@@ -16,16 +16,16 @@ pub struct Program {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Phase {
-    /// Decided to append.
+    /// The program has decided to append.
     Validated,
-    /// Swapped `busy` in.
+    /// The program has set `busy`.
     Busy,
-    /// Wrote the slot.
+    /// The program has written the slot.
     Filled,
 }
 
 /// Delivers a Prepare to a follower's kernel.
-pub fn arrive(bounds: &Bounds, state: &mut State, at: Id, prepare: Prepare) {
+pub fn on_prepare(bounds: &Bounds, state: &mut State, at: Id, prepare: Prepare) {
     let leader = state.leader(prepare.view);
     let bug = bounds.bug;
     let durable = state.at(at).disk.log.last_op();
@@ -52,7 +52,7 @@ pub fn arrive(bounds: &Bounds, state: &mut State, at: Id, prepare: Prepare) {
     if matches!(bug, Some(Bug::A2 | Bug::A3)) {
         kernel.scratch = prepare.op;
     }
-    // F5: no gap. F6: room.
+    // The op must follow the tail (F5), and its slot must be free (F6).
     if prepare.op != kernel.gate.tail + 1 || !has_room(bounds, kernel, prepare.op) {
         return;
     }

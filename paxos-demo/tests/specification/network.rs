@@ -23,7 +23,7 @@ pub struct Ack {
     pub view: View,
     pub leader_epoch: Incarnation,
     pub op: Op,
-    /// The source address is that of `from`.
+    /// Whether the source address is that of `from`, so that the ack is not spoofed.
     pub genuine: bool,
 }
 
@@ -37,7 +37,7 @@ pub struct Vote {
     pub log: Log,
 }
 
-/// A log that a leader offers.
+/// A StartView or NewState message, which carries the leader's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Offer {
     pub kind: OfferKind,
@@ -49,9 +49,9 @@ pub struct Offer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum OfferKind {
     /// StartView: the log with which the view starts.
-    Start,
+    StartView,
     /// NewState: state transfer, the log as it was at some later time.
-    State,
+    NewState,
 }
 
 /// A response to a Recovery request, whose nonce is the requester's incarnation.
@@ -144,7 +144,7 @@ impl Network {
             .offers
             .iter()
             .find(|offer| {
-                (offer.kind, offer.view, offer.leader_epoch) == (OfferKind::Start, view, leader_epoch)
+                (offer.kind, offer.view, offer.leader_epoch) == (OfferKind::StartView, view, leader_epoch)
             })
             .and_then(|offer| offer.log.get(op));
         let proposed = || {

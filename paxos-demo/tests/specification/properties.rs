@@ -8,18 +8,18 @@ use crate::specification::Specification;
 use crate::state::{GateState, Kernel, Log, Op, Replica, State, Status, Value, View};
 
 pub const C1: &str = "C1 one value per committed op";
-pub const C1_KEPT: &str = "C1 what is committed is kept";
-pub const C2: &str = "C2 what is acked is held";
-pub const C3: &str = "C3 what was acked is in the vote";
-pub const C4: &str = "C4 what is committed has a quorum";
+pub const C1_KEPT: &str = "C1 committed ops are never lost";
+pub const C2: &str = "C2 a replica holds the ops that it acked";
+pub const C3: &str = "C3 a vote includes all acked ops";
+pub const C4: &str = "C4 a quorum acked each committed op";
 pub const C5: &str = "C5 one leader commits in a view";
 pub const C6: &str = "C6 logs have no holes";
-pub const C8: &str = "C8 what was acked is in the drain";
+pub const C8: &str = "C8 a drain yields all acked ops";
 
 pub const LATER_COMMIT: &str = "something is committed in the last view";
 pub const INHERITED: &str = "an inherited op is committed";
-pub const CUT_OFF: &str = "a freeze cuts off an append";
-pub const RETURNED: &str = "a replica that crashed acks again";
+pub const APPEND_INTERRUPTED: &str = "a freeze cuts off an append";
+pub const ACK_AFTER_RESTART: &str = "a replica that crashed acks again";
 
 /// Returns the properties that apply within `bounds`.
 pub fn all(bounds: &Bounds) -> Vec<Property<Specification>> {
@@ -40,13 +40,13 @@ pub fn all(bounds: &Bounds) -> Vec<Property<Specification>> {
         }),
     ];
     if bounds.cpus > 0 {
-        all.push(Property::sometimes(CUT_OFF, |_, state: &State| {
+        all.push(Property::sometimes(APPEND_INTERRUPTED, |_, state: &State| {
             let frozen = |kernel: &Kernel| kernel.gate.state == GateState::Frozen && kernel.gate.busy;
             state.replicas.iter().any(|replica| frozen(&replica.kernel))
         }));
     }
     if bounds.restarts > 0 {
-        all.push(Property::sometimes(RETURNED, |_, state: &State| {
+        all.push(Property::sometimes(ACK_AFTER_RESTART, |_, state: &State| {
             state.network.acks().iter().any(|ack| ack.incarnation > 1)
         }));
     }
@@ -76,26 +76,26 @@ fn committed_is_kept(state: &State) -> bool {
 
 /// A replica holds the ops that it acked, as long as its view and incarnation are unchanged.
 fn acked_is_held(state: &State, disk: bool) -> bool {
-    genuine(state).all(|ack| {
+    genuine_acks(state).all(|ack| {
         let replica = state.at(ack.from);
         let is_current = replica.process.status == Status::Normal
             && (replica.process.view, replica.process.incarnation) == (ack.view, ack.incarnation);
         let held = |op| if disk { replica.disk.log.get(op) } else { held(replica, op) };
-        !is_current || (1..=ack.op).all(|op| held(op) == ordered(state, ack, op))
+        !is_current || (1..=ack.op).all(|op| held(op) == leader_value(state, ack, op))
     })
 }
 
 /// A vote contains every op that its sender acked in its last normal view, and the sender acks nothing
 /// between that view and the new one. The order of ack and vote does not matter.
 fn acked_is_in_the_vote(state: &State) -> bool {
-    let fits = |ack: &Ack, vote: &Vote| {
+    let is_consistent = |ack: &Ack, vote: &Vote| {
         if ack.from != vote.from || ack.view >= vote.view || ack.view < vote.last_normal_view {
             return true;
         }
-        let has = |op| vote.log.get(op) == ordered(state, ack, op);
+        let has = |op| vote.log.get(op) == leader_value(state, ack, op);
         ack.view == vote.last_normal_view && (1..=ack.op).all(has)
     };
-    state.network.votes().iter().all(|vote| genuine(state).all(|ack| fits(ack, vote)))
+    state.network.votes().iter().all(|vote| genuine_acks(state).all(|ack| is_consistent(ack, vote)))
 }
 
 fn committed_has_a_quorum(state: &State) -> bool {
@@ -105,7 +105,7 @@ fn committed_has_a_quorum(state: &State) -> bool {
                 && ack.op >= commit.op
                 && ack.from != state.leader(commit.view)
         };
-        let mut voters: Vec<_> = genuine(state).filter(acked).map(|ack| ack.from).collect();
+        let mut voters: Vec<_> = genuine_acks(state).filter(acked).map(|ack| ack.from).collect();
         voters.dedup();
         voters.len() + 1 >= state.quorum()
     })
@@ -124,25 +124,25 @@ fn logs_have_no_holes(state: &State) -> bool {
 
 /// Once a replica has frozen its gate and drained, nothing that it acked in its last normal view is missing.
 fn acked_is_in_the_drain(state: &State) -> bool {
-    genuine(state).all(|ack| {
+    genuine_acks(state).all(|ack| {
         let Replica { kernel, process, .. } = state.at(ack.from);
         let drained = process.status == Status::ViewChange && kernel.gate.state == GateState::Frozen;
         let applies = drained && process.last_normal_view == ack.view;
-        !applies || (1..=ack.op).all(|op| process.log.get(op) == ordered(state, ack, op))
+        !applies || (1..=ack.op).all(|op| process.log.get(op) == leader_value(state, ack, op))
     })
 }
 
-fn genuine(state: &State) -> impl Iterator<Item = &Ack> {
+fn genuine_acks(state: &State) -> impl Iterator<Item = &Ack> {
     state.network.acks().iter().filter(|ack| ack.genuine)
 }
 
-fn ordered(state: &State, ack: &Ack, op: Op) -> Option<Value> {
+fn leader_value(state: &State, ack: &Ack, op: Op) -> Option<Value> {
     // An ack for an op that was never proposed must match no log.
     const NOTHING: Value = Value { op: 0, view: 0, incarnation: 0 };
     state.network.ordered(ack.view, ack.leader_epoch, op).or(Some(NOTHING))
 }
 
-/// What a replica holds of an op, drained or not.
+/// Returns a replica's value for `op`, from the process's log or else the kernel's.
 fn held(replica: &Replica, op: Op) -> Option<Value> {
     let in_kernel = || replica.kernel.slots.iter().flatten().map(|slot| slot.value).find(|v| v.op == op);
     replica.process.log.get(op).or_else(in_kernel)

@@ -91,7 +91,7 @@ impl Model for Specification {
         let bounds = &self.bounds;
         let mut state = last.clone();
         match action {
-            Action::Arrive { at, prepare } => kernel::arrive(bounds, &mut state, at, prepare),
+            Action::Arrive { at, prepare } => kernel::on_prepare(bounds, &mut state, at, prepare),
             Action::Run { at, cpu } => kernel::run(bounds, &mut state, at, cpu),
             Action::Propose { at } => normal::propose(bounds, &mut state, at),
             Action::Drain { at } => kernel::drain(bounds, &mut state, at),

@@ -119,7 +119,7 @@ pub enum Status {
 pub struct Process {
     pub status: Status,
     pub view: View,
-    /// The stored variable of U4.
+    /// The last view in which the status was `Normal`. It is stored, not derived from the log (U4).
     pub last_normal_view: View,
     pub incarnation: Incarnation,
     /// The incarnation of the leader that started the view, which acks echo (F9, L2).

@@ -147,7 +147,7 @@ impl MembershipModel {
         let best = (0..self.members)
             .filter(|member| has(votes, *member))
             .max_by_key(rank)
-            .expect("the leader's own");
+            .expect("the leader has voted");
         let log = group.members[best].log.clone();
         let voters = match self.bug {
             Bug::ByInitialVoters => self.initial_voters,
@@ -244,7 +244,7 @@ impl Model for MembershipModel {
     }
 }
 
-const KEPT: &str = "what is committed is in the log of every later view";
+const KEPT: &str = "committed entries are in the log of every later view";
 
 /// Three initial voters and one learner.
 const FOUR: MembershipModel =

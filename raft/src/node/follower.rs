@@ -35,8 +35,9 @@ impl<T: Storage> Node<T> {
         Ok(())
     }
 
-    /// Runs a call that may vote, campaign or truncate the log. The log then has every acknowledged entry (X2).
-    pub(super) fn frozen<R>(&mut self, call: impl FnOnce(&mut RawNode<T>) -> R) -> Result<R> {
+    /// Freezes and drains the kernel log around a call that may vote, campaign or truncate, so that the call
+    /// sees every acknowledged entry (X2).
+    pub(super) fn with_gate_frozen<R>(&mut self, call: impl FnOnce(&mut RawNode<T>) -> R) -> Result<R> {
         if !planted(Plant::NoFreeze) {
             self.transport.freeze()?;
             self.append_records()?;
@@ -77,9 +78,9 @@ impl<T: Storage> Node<T> {
             }
         }
         if kind == MsgTimeoutNow {
-            self.frozen(|raw| if can_campaign(raw) { raw.step(message) } else { Ok(()) })
+            self.with_gate_frozen(|raw| if can_campaign(raw) { raw.step(message) } else { Ok(()) })
         } else if is_election || kind == MsgSnapshot || message.term > term {
-            self.frozen(|raw| raw.step(message))
+            self.with_gate_frozen(|raw| raw.step(message))
         } else {
             Ok(self.raw.step(message))
         }
@@ -100,7 +101,8 @@ impl<T: Storage> Node<T> {
             && (log.match_term(log.persisted, invitation.view.0) || planted(Plant::JoinOverStaleTail))
     }
 
-    /// X4. A later leader may have truncated the log, so a fully persisted log covers every record.
+    /// Reports the persisted index to the transport (X4). A later leader may have truncated the log, so a
+    /// fully persisted log covers every record.
     pub(super) fn report_persisted(&mut self) -> Result<()> {
         let log = &self.raw.raft.raft_log;
         if log.persisted == log.last_index() || planted(Plant::AckBeforeSync) {

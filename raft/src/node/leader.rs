@@ -1,7 +1,8 @@
 //! The leader's side: moves each follower between raft-rs's own replication and the broadcasts.
 //!
-//! raft-rs replicates to a follower until that has joined. Its window of `MsgAppend`s is then set to zero, and the follower's acks
-//! reach it as `MsgAppendResponse`s. raft-rs alone decides what is committed (X6).
+//! raft-rs replicates to a follower until the follower has joined the broadcasts. The follower's window of
+//! `MsgAppend`s is then set to zero, and its acks reach raft-rs as `MsgAppendResponse`s. raft-rs alone
+//! decides what is committed (X6).
 
 use electrode::transport::{PeerState, Transport};
 use electrode::types::{ReplicaId, View};
@@ -25,7 +26,8 @@ impl Leader {
         self.are_voters_set = false;
     }
 
-    /// This changes no entries, so it may run between `ready` and `advance`.
+    /// Synchronises the role and follower progress between raft-rs and the transport. It changes no entries,
+    /// so it may run between `ready` and `advance`.
     pub fn reconcile<T: Storage>(
         &mut self,
         raw: &mut RawNode<T>,

@@ -69,12 +69,12 @@ impl Network {
         }
     }
 
-    /// The longest sleep, and what ends it. An idle follower wakes for the first entry.
+    /// Returns the maximum sleep and the wake policy. An idle follower wakes for the first entry.
     fn wake_policy(&mut self, entries_received: u64) -> (Duration, WakePolicy) {
-        let collects = std::mem::replace(&mut self.entries_seen, entries_received) < entries_received
+        let is_batching = std::mem::replace(&mut self.entries_seen, entries_received) < entries_received
             && !self.drain_interval.is_zero()
             && self.forwarded_at.is_none_or(|at| at.elapsed() >= EAGER_AFTER_REQUEST);
-        if collects {
+        if is_batching {
             (self.drain_interval, WakePolicy::Batch(self.drain_slots))
         } else {
             (Duration::MAX, WakePolicy::Eager)

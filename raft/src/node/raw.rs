@@ -57,9 +57,9 @@ impl<T: Storage> Node<T> {
         let raft = &self.raw.raft;
         let may_campaign = raft.election_elapsed + 1 >= raft.randomized_election_timeout();
         self.may_vote()
-            && self
-                .attempt(|node| if may_campaign { node.frozen(RawNode::tick) } else { Ok(node.raw.tick()) })
-                == Some(true)
+            && self.attempt(|node| {
+                if may_campaign { node.with_gate_frozen(RawNode::tick) } else { Ok(node.raw.tick()) }
+            }) == Some(true)
     }
 
     /// See [`RawNode::step`]. [`Self::wait`] calls this for the messages that arrive over the node's own network.
@@ -74,17 +74,19 @@ impl<T: Storage> Node<T> {
                 "this member may have lost acknowledged entries, and cannot campaign until it has caught up",
             ));
         }
-        self.attempt_raft(|node| node.frozen(|raw| if can_campaign(raw) { raw.campaign() } else { Ok(()) }))
+        self.attempt_raft(|node| {
+            node.with_gate_frozen(|raw| if can_campaign(raw) { raw.campaign() } else { Ok(()) })
+        })
     }
 
     /// See [`RawNode::request_snapshot`].
     pub fn request_snapshot(&mut self) -> raft::Result<()> {
-        self.attempt_raft(|node| node.frozen(RawNode::request_snapshot))
+        self.attempt_raft(|node| node.with_gate_frozen(RawNode::request_snapshot))
     }
 
     /// See [`RawNode::apply_conf_change`]. A new member also needs an [address](Self::set_members).
     pub fn apply_conf_change(&mut self, change: &impl ConfChangeI) -> raft::Result<ConfState> {
-        // This is the last chance to tell a removed member.
+        // This is the last chance to send the commit index to a removed member.
         self.attempt(|node| Ok(node.transport.announce_commit()?));
         self.leader.on_membership_changed();
         self.raw.apply_conf_change(change)

@@ -86,7 +86,7 @@ pub(crate) fn encode_response<A: Api>(response: &A::Response, out: &mut Vec<u8>)
     }
 }
 
-/// The command has taken effect, so a panic here must not stop every member.
+/// Encodes a write's response and catches panics. The command has taken effect, so a panic must not stop every member.
 #[inline]
 pub(crate) fn encode_write_response<A: Api>(response: A::Response, out: &mut Vec<u8>) {
     if guarded(|| encode_response::<A>(&{ response }, out)).is_err() {
@@ -133,7 +133,7 @@ pub(crate) fn decode_command<A: Api>(bytes: &[u8]) -> Result<A::Command, Restore
     decode_payload::<A>(version, payload)
 }
 
-/// Also refuses the unknown fields that [`packed::unpack`] cannot see.
+/// Decodes a command, and also rejects the unknown fields that [`packed::unpack`] cannot detect.
 ///
 /// Two kinds of commands are exempt. Those that an earlier release of this library encoded must replay as they were applied.
 /// Those of an earlier [`App::VERSION`] may have fields that the application has dropped on purpose.

@@ -110,7 +110,7 @@ impl Backup {
             return Err(BackupError::WrongMachine { expected });
         }
         let mut chunks = ReadChunks::new(encoded::from_start(&self.file), total_bytes);
-        let restored = Service::restore_parts(machine, &mut chunks, total_bytes, CLIENT_SESSIONS_MAX);
+        let restored = Service::restore_chunks(machine, &mut chunks, total_bytes, CLIENT_SESSIONS_MAX);
         chunks.finish().map_err(BackupError::file("read", &self.path))?;
         Ok(restored.map_err(BackupError::Undecodable)?.0)
     }

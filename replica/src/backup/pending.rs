@@ -29,7 +29,7 @@ impl<'a> PendingFile<'a> {
         // Other errors mean that the file system has no locks.
         let is_locked =
             flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(rustix::io::Errno::WOULDBLOCK);
-        if is_locked || !is_named(&file, &path) {
+        if is_locked || !is_at_path(&file, &path) {
             return Err(io::Error::other("another backup is writing this file"));
         }
         file.set_len(0)?;
@@ -51,12 +51,12 @@ impl<'a> PendingFile<'a> {
 
 impl Drop for PendingFile<'_> {
     fn drop(&mut self) {
-        if is_named(&self.file, &self.path) {
+        if is_at_path(&self.file, &self.path) {
             let _ = fs::remove_file(&self.path);
         }
     }
 }
 
-fn is_named(file: &File, path: &Path) -> bool {
+fn is_at_path(file: &File, path: &Path) -> bool {
     file.metadata().is_ok_and(|open| path.metadata().is_ok_and(|named| named.ino() == open.ino()))
 }

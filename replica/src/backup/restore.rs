@@ -30,7 +30,7 @@ impl Restore {
             return Err(BackupError::Corrupt(SnapshotError::Inconsistent("its op number is out of range")));
         }
         if let Some(dir) = dir.filter(|dir| dir.is_dir()) {
-            let (is_first_start, meta) = storage::read_history(dir)?;
+            let (is_first_start, meta) = storage::read_start_state(dir)?;
             restore.check_unused(is_first_start, &meta)?;
         }
         Ok(restore)

@@ -51,8 +51,8 @@ pub struct BackupSource {
 }
 
 enum State {
-    /// The backup must include the op `oldest`.
-    Remote { socket: UdpSocket, group: Group, oldest: OpNumber },
+    /// A running member. The backup must include the op `min_op`.
+    Remote { socket: UdpSocket, group: Group, min_op: OpNumber },
     /// The machine outlives its image, which may refer to the machine's files.
     Replayed { snapshot: Box<Snapshot>, _machine: Box<dyn Send> },
 }
@@ -70,11 +70,11 @@ impl BackupSource {
 
     pub(crate) fn from_group(group: Group) -> Result<Self, BackupError> {
         let statuses = statuses(&group)?;
-        let (member, oldest) = backup_donor(&statuses, group.voters()).ok_or(BackupError::NoLeader)?;
+        let (member, min_op) = backup_donor(&statuses, group.voters()).ok_or(BackupError::NoLeader)?;
         let fallbacks = backup_donors(&statuses).into_iter().filter(|other| *other != member).collect();
         Ok(Self {
             fallbacks,
-            ..Self::remote(group, member.0, oldest, divergence(&statuses).into_iter().collect())?
+            ..Self::remote(group, member.0, min_op, divergence(&statuses).into_iter().collect())?
         })
     }
 
@@ -135,14 +135,14 @@ impl BackupSource {
     fn remote(
         group: Group,
         member: u8,
-        oldest: OpNumber,
+        min_op: OpNumber,
         warnings: Vec<String>,
     ) -> Result<Self, BackupError> {
-        if oldest == OpNumber(0) {
+        if min_op == OpNumber(0) {
             return Err(BackupError::Empty);
         }
         let socket = open_socket(&group).map_err(BackupError::io("open a socket"))?;
-        Ok(Self::new(member, State::Remote { socket, group, oldest }, warnings))
+        Ok(Self::new(member, State::Remote { socket, group, min_op }, warnings))
     }
 
     fn new(member: u8, state: State, warnings: Vec<String>) -> Self {
@@ -219,9 +219,9 @@ impl BackupSource {
     fn write(&mut self, out: &mut dyn Write) -> Result<Option<Summary>, BackupError> {
         let progress = &mut *self.progress;
         match &self.state {
-            State::Remote { socket, group, oldest } => loop {
+            State::Remote { socket, group, min_op } => loop {
                 let mut has_started = false;
-                let result = stream_state(socket, group, self.member.into(), *oldest, out, |at| {
+                let result = stream_state(socket, group, self.member.into(), *min_op, out, |at| {
                     has_started = true;
                     progress(at.bytes, at.total_bytes)
                 });

@@ -14,7 +14,8 @@ use tokio::sync::oneshot::{Receiver, error::RecvError};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::completions::{Completion, Outcome, complete_all, complete_directly};
-use super::queue::{Request, lock};
+use super::queue::Request;
+use crate::util::lock;
 
 /// A call polls for this many slices of the configured time. Its runtime's other tasks run before each.
 const SLICES: u32 = 4;

@@ -10,11 +10,12 @@ use electrode::abi::HEADER_BYTES;
 
 use super::completions::{Outcome, complete_all};
 use super::packets::Packets;
-use super::queue::{Mode, Request, lock, not_started};
+use super::queue::{Mode, Request, not_started};
 use super::session::{CommandTooLong, Group, RequestError, Session, Step};
 use super::waiting::WaitQueue;
 use super::{Reason, WriteError};
 use crate::machine::RequestKind;
+use crate::util::lock;
 use crate::wire::message::{ClientReply, Conditions, Packet, ReplyStatus, TAG_FRAGMENT_ACK};
 
 const QUEUED_TOO_LONG: &str = "it was queued behind other requests and never sent";
@@ -203,8 +204,8 @@ impl Calls {
     pub fn on_packet(&mut self, packet: &Packet<'_>, now: Instant) -> bool {
         let session = match packet {
             Packet::Reply(reply) => reply.client,
-            Packet::Have(have) => have.client,
-            Packet::Part(part) => part.client,
+            Packet::Have(ack) => ack.client,
+            Packet::Part(fragment) => fragment.client,
             _ => return false,
         };
         let Some(&index) = self.by_session.get(&session) else { return false };

@@ -7,7 +7,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use super::WriteError;
-use super::queue::{Request, lock};
+use super::queue::Request;
+use crate::util::lock;
 
 /// The outcome of a request.
 pub(crate) type Outcome = Result<Vec<u8>, WriteError>;
@@ -27,7 +28,7 @@ pub(crate) fn complete_all(completed: &mut Vec<(Request, Outcome)>) {
     complete_directly(completed);
 }
 
-/// Wakes the callers without their help.
+/// Wakes every caller from this thread, without sharing the work.
 pub(crate) fn complete_directly(completed: &mut Vec<(Request, Outcome)>) {
     for (request, outcome) in completed.drain(..) {
         // The caller may have been dropped.

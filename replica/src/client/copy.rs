@@ -77,8 +77,8 @@ pub fn copy_state(
     }
 }
 
-/// Writes the state to `out` in order, and verifies its checksum. Returns `None` if the member has moved on to a later snapshot, which
-/// another call with the same socket gets.
+/// Writes the state to `out` in order, and verifies its checksum. Returns `None` if the member has switched
+/// to a later snapshot. Call again with the same socket to fetch that one.
 pub(crate) fn stream_state(
     socket: &UdpSocket,
     group: &Group,
@@ -235,9 +235,9 @@ impl<'a> Transfer<'a> {
             self.unwritten.extend_from_slice(new);
             self.progress.bytes += new.len() as u64;
             while self.unwritten.len() >= CHUNK_BYTES || self.is_done() && !self.unwritten.is_empty() {
-                let part = self.unwritten.drain(..CHUNK_BYTES.min(self.unwritten.len()));
-                self.checker.add(part.as_slice());
-                out.write_all(part.as_slice())?;
+                let block = self.unwritten.drain(..CHUNK_BYTES.min(self.unwritten.len()));
+                self.checker.add(block.as_slice());
+                out.write_all(block.as_slice())?;
             }
         }
         Ok(())

@@ -185,7 +185,7 @@ impl NodeStatus {
 
 /// Encodes the status without the replica's zero counters, which readers default, so that large counters still fit one datagram.
 fn sparse_json(status: &NodeStatus) -> Vec<u8> {
-    let mut json = serde_json::to_value(status).expect("numbers and strings");
+    let mut json = serde_json::to_value(status).expect("a status serialises");
     if let Some(counters) = json.get_mut("counters").and_then(serde_json::Value::as_object_mut) {
         counters.retain(|_, count| count.as_u64() != Some(0));
     }
@@ -230,7 +230,7 @@ mod tests {
 
     /// Models a leader after years under load.
     #[test]
-    fn a_reply_has_room_for_large_counters() {
+    fn reply_has_room_for_large_counters() {
         let mut replica =
             Replica::<Store>::new(0, ReplicaConfig::new(ReplicaId(0), 7, 1, 7)).unwrap().status();
         let large = 10_u64.pow(12) - 1;

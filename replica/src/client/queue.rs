@@ -15,7 +15,7 @@ use super::doorbell::{Doorbell, Listener};
 use super::packets::Packets;
 use super::{Reason, Ticket, WriteError};
 use crate::machine::RequestKind;
-pub(crate) use crate::util::lock;
+use crate::util::lock;
 
 /// Requests that the consumer takes between two polls of the network.
 const BURST: usize = 64;
@@ -39,7 +39,7 @@ pub(crate) enum Mode {
     Ticket(Ticket),
     /// The next write of a sequence, with the view that fences it.
     Ordered(SharedSequence, Option<View>),
-    /// Sends nothing, and completes when a request in its place would start.
+    /// Sends nothing, and completes when it reaches the front of the queue. Writers use it for backpressure.
     Placeholder,
 }
 

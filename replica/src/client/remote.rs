@@ -320,14 +320,14 @@ impl Worker {
     }
 
     fn sleep(&self) {
-        let until = self.calls.deadline().map(|at| at.saturating_duration_since(Instant::now()));
-        let time = until.unwrap_or(Duration::from_secs(3600));
-        let time = Timespec { tv_sec: time.as_secs() as i64, tv_nsec: time.subsec_nanos().into() };
+        let remaining = self.calls.deadline().map(|at| at.saturating_duration_since(Instant::now()));
+        let timeout = remaining.unwrap_or(Duration::from_secs(3600));
+        let timeout = Timespec { tv_sec: timeout.as_secs() as i64, tv_nsec: timeout.subsec_nanos().into() };
         let mut fds = [
             PollFd::new(&self.socket, PollFlags::IN),
             PollFd::new(&self.consumer.queue.doorbell, PollFlags::IN),
         ];
         // A signal ends it early, which does no harm.
-        let _ = poll(&mut fds, Some(&time));
+        let _ = poll(&mut fds, Some(&timeout));
     }
 }

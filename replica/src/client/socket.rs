@@ -6,6 +6,9 @@ use std::time::{Duration, Instant};
 
 use super::session::Group;
 
+#[doc(hidden)]
+pub use crate::compat::client_socket::*;
+
 /// Holds the responses to a thousand calls, or the window of a backup. The kernel caps it at `net.core.rmem_max`.
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 

@@ -14,13 +14,16 @@ use crate::core::status::{RoleName, Status};
 use crate::util::lock;
 use crate::wire::message::Packet;
 
+#[doc(hidden)]
+pub use crate::compat::client_status_client::*;
+
 /// How long each replica has to respond.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for a reply with counters after one without.
 const COUNTERS_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The mask of the removed members, which a status has if there are any.
+/// The status field with the mask of removed members. It is absent if there are none.
 #[derive(serde::Deserialize)]
 struct Removals {
     removed: u32,

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use electrode::types::View;
 
-use super::queue::{Mode, Queue, SharedSequence, lock};
+use super::queue::{Mode, Queue, SharedSequence};
 use super::{Call, Reason, WriteError, requests};
 use crate::app::api::Api;
 use crate::machine::RequestKind;
+use crate::util::lock;
 
 /// A sequence of writes with commands `C` and responses `R`. They are applied in order and exactly once, across packet loss and leader
 /// changes. Writes from elsewhere may come between them.

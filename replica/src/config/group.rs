@@ -42,7 +42,7 @@ pub struct Group {
     pub(super) key_paths: KeyPaths,
 }
 
-/// The key files of a loaded group: the path that opens each, and the path that its file had.
+/// The key files of a loaded group, each as its resolved path and its path as written in cluster.toml.
 #[derive(Clone, Debug, Default, Eq)]
 pub(super) struct KeyPaths(Vec<(PathBuf, PathBuf)>);
 

@@ -222,7 +222,7 @@ fn sizes_are_powers_of_two_within_memory() {
     assert_rejected(&with("quorum_window = 524288"), 3, "power of two, 16 to 262144");
     assert_rejected(&with("log_slots = 64\nquorum_window = 128"), 4, "exceeds log_slots");
     assert_rejected(&with("payload_bytes_max = 1393"), 3, "1100 to 1392");
-    // Smaller than what an op may return.
+    // Too small for the largest write response.
     assert_rejected(&with("payload_bytes_max = 1099"), 3, "1100 to 1392");
     assert_eq!(ClusterConfig::parse(&with("payload_bytes_max = 1100")).unwrap().payload_bytes_max, 1100);
     assert_eq!(ClusterConfig::parse(&with("log_slots = 64")).unwrap().quorum_window, 64);

@@ -112,7 +112,7 @@ impl Batcher {
     }
 
     /// Returns whether the next batch contains a fragment of a command.
-    pub fn next_holds_part(&self) -> bool {
+    pub fn next_has_fragment(&self) -> bool {
         self.full.front().map_or(self.open_has_fragment, |batch| batch.has_fragment)
     }
 
@@ -211,12 +211,12 @@ mod tests {
             }
             prop_assert_eq!(batcher.queued_ops(), ops);
             prop_assert!(batcher.queued_bytes() >= sizes.iter().sum());
-            let (mut partial, mut found, mut part) = (Partial::default(), Vec::new(), batcher.next_holds_part());
+            let (mut partial, mut found, mut has_fragment) = (Partial::default(), Vec::new(), batcher.next_has_fragment());
             while let Some(batch) = batcher.take(0) {
                 prop_assert!(batch.payload.len() <= MAX);
                 let entries: Vec<_> = open(&batch.payload).unwrap().1.map(Result::unwrap).collect();
-                prop_assert_eq!(part, entries.iter().any(|entry| entry.parts > 0));
-                part = batcher.next_holds_part();
+                prop_assert_eq!(has_fragment, entries.iter().any(|entry| entry.parts > 0));
+                has_fragment = batcher.next_has_fragment();
                 for entry in entries {
                     if let Some(command) = partial.join(&entry) {
                         found.push((entry.request as usize, command.to_vec()));

@@ -30,9 +30,10 @@ pub struct Context {
     pub removed: ReplicaSet,
     /// See [`Starts::current`](super::identity::Starts::current).
     pub start_id: u64,
-    /// The peers that have passed the handshake. The others may take this process for an earlier one, and get no message about a view.
+    /// The peers that have passed the handshake. The others may mistake this process for an earlier one, and
+    /// get no message about a view.
     pub admitted: ReplicaSet,
-    /// A restarted replica takes part in no view until it has met all peers, or until this time (D7).
+    /// A restarted replica takes part in no view until it has completed the handshake with all peers, or until this time (D7).
     pub awaits_peers_until: Option<u64>,
     /// The driver runs the state machine's jobs.
     pub external_jobs: bool,

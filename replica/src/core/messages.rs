@@ -24,9 +24,10 @@ impl<M: StateMachine> Replica<M> {
     pub fn on_old_message(&mut self, now: u64, from: ReplicaId, incarnation: u32, message: PeerMessage) {
         match message {
             PeerMessage::Info(info) => {
-                self.on_peer_message(now, from, incarnation, PeerMessage::Info(info.lasting()))
+                self.on_peer_message(now, from, incarnation, PeerMessage::Info(info.replay_safe()))
             }
-            // The endpoint takes a lower incarnation for an older one. Its messages about views only prompt a challenge or a refusal.
+            // The endpoint treats a lower incarnation as an older one. That sender's messages about views
+            // only prompt a challenge or a refusal.
             _ if message.view().is_some() && self.peers[from].incarnation() != Some(incarnation) => {
                 self.on_peer_message(now, from, incarnation, message)
             }
@@ -108,7 +109,7 @@ impl<M: StateMachine> Replica<M> {
                 self.ctx.send_hello(from);
             }
             PeerMessage::Remembers { life: known_incarnation } => {
-                peers.on_remembers(ctx, state, from, incarnation, known_incarnation)
+                peers.on_rollback_checked(ctx, state, from, incarnation, known_incarnation)
             }
             PeerMessage::Founding { number, answers, asks } => {
                 peers.on_cluster_id(from, incarnation, number, answers == own);
@@ -158,7 +159,7 @@ impl<M: StateMachine> Replica<M> {
                 self.on_admitted(from, has_restarted);
                 self.identity_tick();
             }
-            self.handshake.on_welcomed(&mut self.ctx, &mut self.peers, from);
+            self.handshake.on_peer_responded(&mut self.ctx, &mut self.peers, from);
             self.open_when_formed();
         }
         if !is_welcome && self.handshake.welcome(&mut self.ctx, &self.state, &mut self.peers, greeting) {
@@ -178,7 +179,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn on_admitted(&mut self, from: ReplicaId, has_restarted: bool) {
         self.on_hosts_changed();
         if has_restarted {
-            // Its own lease has ended, and it may have forgotten its grant (L12).
+            // The peer's own lease has ended, and it may have forgotten its lease grant (L12).
             self.on_member_left(from, View(u64::MAX));
             self.lose_lease();
         }

@@ -214,18 +214,18 @@ impl<M: StateMachine> Service<M> {
         bytes: &[u8],
         client_sessions_max: usize,
     ) -> Result<(Self, OpNumber), SnapshotError> {
-        Self::restore_parts(machine, std::iter::once(bytes), bytes.len() as u64, client_sessions_max)
+        Self::restore_chunks(machine, std::iter::once(bytes), bytes.len() as u64, client_sessions_max)
     }
 
     /// Like [`Self::restore_into`], from the chunks that [`snapshot::decode()`] takes.
-    pub(crate) fn restore_parts(
+    pub(crate) fn restore_chunks(
         machine: M,
-        parts: impl Iterator<Item: AsRef<[u8]>>,
+        chunks: impl Iterator<Item: AsRef<[u8]>>,
         total_bytes: u64,
         client_sessions_max: usize,
     ) -> Result<(Self, OpNumber), SnapshotError> {
         let Restored { op, clock_ms, history, machine, clients, partial, voters, addresses } =
-            snapshot::decode(parts, total_bytes, machine, client_sessions_max)?;
+            snapshot::decode(chunks, total_bytes, machine, client_sessions_max)?;
         let fingerprints = Fingerprints::new(op, fingerprint(history, &machine));
         Ok((
             Self {
@@ -414,11 +414,11 @@ mod tests {
     fn fragmented_command_executes_once_on_last_fragment() {
         let mut bytes = Vec::new();
         Command::Append { key: b"k", value: b"value" }.encode(&mut bytes).unwrap();
-        let parts: Vec<BatchEntry<'_>> = (0..3u16)
+        let fragments: Vec<BatchEntry<'_>> = (0..3u16)
             .zip(bytes.chunks(bytes.len().div_ceil(3)))
             .map(|(part, command)| BatchEntry { part, parts: 3, ..BatchEntry::whole(1, 1, command) })
             .collect();
-        let [a, b, c] = parts[..] else { panic!() };
+        let [a, b, c] = fragments[..] else { panic!() };
         let mut service = Service::new(8);
         let mut op = 0;
         let mut apply = |service: &mut Service, entry| {

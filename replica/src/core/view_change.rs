@@ -50,7 +50,7 @@ pub struct Election {
     lacks: Option<OpNumber>,
     reported_lack: Option<OpNumber>,
     /// Limits the rate of AskStartView, in every role.
-    ask_start_at: u64,
+    request_start_view_at: u64,
 }
 
 impl Election {
@@ -194,7 +194,7 @@ impl<M: StateMachine> Replica<M> {
             lacks: None,
             reported_lack: election.reported_lack,
             has_declined: election.has_declined,
-            ask_start_at: election.ask_start_at,
+            request_start_view_at: election.request_start_view_at,
         };
     }
 
@@ -336,7 +336,7 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         if !voters.has(ctx.config.me) {
-            // A member with an old log took this replica for a voter.
+            // A member with an old log mistook this replica for a voter.
             let view = state.later_views().find(|view| voters.has(state.leader_of(*view)));
             return self.start_view_change(view.unwrap_or(self.state.next_view()));
         }
@@ -451,9 +451,9 @@ impl<M: StateMachine> Replica<M> {
         if can_join
             && view > state.view()
             && state.leader_of(view) != ctx.config.me
-            && ctx.now >= election.ask_start_at
+            && ctx.now >= election.request_start_view_at
         {
-            election.ask_start_at = ctx.now + ctx.config.repair_retry_ns;
+            election.request_start_view_at = ctx.now + ctx.config.repair_retry_ns;
             ctx.send(state.leader_of(view), PeerMessage::AskStartView { view });
         }
     }

@@ -59,8 +59,8 @@ impl Admin {
         self.call(move |reply| Command::Transfer(to, reply), |_| TransferError::Interrupted)
     }
 
-    /// Announces a planned stop, and blocks until the group can spare this node. Stop the node afterwards, because the
-    /// announcement stands until then.
+    /// Announces a planned stop, and blocks until this node is safe to stop. Stop the node afterwards,
+    /// because the announcement remains in effect.
     ///
     /// Unlike [`Probes::safe_to_stop`], this is safe on several members at once: they count each other as gone, and the lowest ID
     /// goes first.

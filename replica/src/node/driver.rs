@@ -109,7 +109,7 @@ pub struct Driver<M> {
     timer: StepTimer,
     tasks: Tasks,
     #[cfg(feature = "simulation")]
-    running: slow_machine::Running<M>,
+    running_job: slow_machine::RunningJob<M>,
     /// Health and metrics requests from this process.
     monitor: Monitor,
     pub(super) reloader: Reloader,
@@ -150,7 +150,7 @@ impl<M: StateMachine> Driver<M> {
             timer: StepTimer::default(),
             tasks: Tasks::default(),
             #[cfg(feature = "simulation")]
-            running: None,
+            running_job: None,
             monitor: Monitor::default(),
             reloader: Reloader::default(),
             leaving: Arc::default(),

@@ -26,7 +26,7 @@ const LIGHT_LOAD_MAX: usize = 2;
 /// Polls between two yields of the CPU, which cost as much as a poll.
 const POLLS_PER_YIELD: usize = 8;
 /// A client that sent this many packets in a row does not wait to batch with others.
-const ALONE_AFTER: usize = 8;
+const SOLE_CLIENT_THRESHOLD: usize = 8;
 
 /// The clients' end of the transport.
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ impl std::fmt::Debug for InlineRunner {
 
 #[derive(Debug, Default)]
 struct Slots {
-    taken: Vec<Option<UnboundedSender<Vec<u8>>>>,
+    senders: Vec<Option<UnboundedSender<Vec<u8>>>>,
     free: Vec<usize>,
 }
 
@@ -94,12 +94,12 @@ impl LocalTransport {
     pub fn connect(&self) -> LocalClient {
         let (sender, replies) = unbounded_channel();
         let mut slots = lock(&self.0.slots);
-        let number = slots.free.pop().unwrap_or(slots.taken.len());
-        if number == slots.taken.len() {
-            slots.taken.push(None);
+        let slot = slots.free.pop().unwrap_or(slots.senders.len());
+        if slot == slots.senders.len() {
+            slots.senders.push(None);
         }
-        slots.taken[number] = Some(sender);
-        LocalClient { transport: self.clone(), number, replies, last: 0, consecutive: 0 }
+        slots.senders[slot] = Some(sender);
+        LocalClient { transport: self.clone(), slot, replies, last_sequence: 0, consecutive: 0 }
     }
 
     /// Enables inline turns.
@@ -144,8 +144,8 @@ impl LocalTransport {
             std::mem::swap(&mut *lock(&self.0.replies), &mut replies);
             {
                 let slots = lock(&self.0.slots);
-                for (number, reply) in replies.iter() {
-                    if let Some(Some(client)) = slots.taken.get(number) {
+                for (slot, reply) in replies.iter() {
+                    if let Some(Some(client)) = slots.senders.get(slot) {
                         // The client may have disconnected.
                         let _ = client.send(reply.to_vec());
                     }
@@ -190,10 +190,10 @@ impl LocalTransport {
 #[derive(Debug)]
 pub struct LocalClient {
     transport: LocalTransport,
-    number: usize,
+    slot: usize,
     replies: UnboundedReceiver<Vec<u8>>,
     /// The sequence number of its last packet, and how many it has sent in a row.
-    last: usize,
+    last_sequence: usize,
     consecutive: usize,
 }
 
@@ -202,12 +202,12 @@ impl LocalClient {
     pub fn send(&mut self, datagram: &[u8]) {
         let LocalTransport(shared) = &self.transport;
         let before = shared.sent.fetch_add(1, Ordering::Relaxed);
-        self.consecutive = if before == self.last { self.consecutive + 1 } else { 0 };
-        self.last = before + 1;
+        self.consecutive = if before == self.last_sequence { self.consecutive + 1 } else { 0 };
+        self.last_sequence = before + 1;
         let mut pending = shared.queue.pending();
         let requests = &mut pending.packets;
         if requests.bytes() <= BYTES_MAX {
-            requests.push(self.number, &datagram[HEADER_BYTES..]);
+            requests.push(self.slot, &datagram[HEADER_BYTES..]);
         }
         let is_full_batch = requests.count().is_multiple_of(FULL_BATCH);
         drop(pending);
@@ -218,12 +218,12 @@ impl LocalClient {
 
     /// If this is the only active client, rings the doorbell and returns the response if it is ready.
     pub fn try_receive_inline(&mut self) -> Option<Vec<u8>> {
-        if self.consecutive < ALONE_AFTER || !self.replies.is_empty() {
+        if self.consecutive < SOLE_CLIENT_THRESHOLD || !self.replies.is_empty() {
             return None;
         }
         self.transport.ring();
         let mut replies = lock(&self.transport.0.replies);
-        let own = replies.iter().next().filter(|(number, _)| *number == self.number && replies.count() == 1);
+        let own = replies.iter().next().filter(|(slot, _)| *slot == self.slot && replies.count() == 1);
         let reply = own?.1.to_vec();
         replies.clear();
         Some(reply)
@@ -231,8 +231,8 @@ impl LocalClient {
 
     /// How long this client may busy-poll for its next request, if it is the only active one.
     pub fn busy_poll_time(&self) -> Option<Duration> {
-        let is_alone =
-            self.consecutive >= ALONE_AFTER && self.transport.0.sent.load(Ordering::Relaxed) == self.last;
+        let is_alone = self.consecutive >= SOLE_CLIENT_THRESHOLD
+            && self.transport.0.sent.load(Ordering::Relaxed) == self.last_sequence;
         Some(self.transport.busy_poll_time()).filter(|time| is_alone && !time.is_zero())
     }
 
@@ -248,8 +248,8 @@ impl LocalClient {
 impl Drop for LocalClient {
     fn drop(&mut self) {
         let mut slots = lock(&self.transport.0.slots);
-        slots.taken[self.number] = None;
-        slots.free.push(self.number);
+        slots.senders[self.slot] = None;
+        slots.free.push(self.slot);
     }
 }
 
@@ -271,8 +271,8 @@ mod tests {
         let mut local = Local::new(1).unwrap();
         let transport = local.transport.clone();
         let mut slots = [(); 3].map(|()| transport.connect());
-        for (number, client) in slots.iter_mut().enumerate() {
-            client.send(&datagram(&[number as u8]));
+        for (slot, client) in slots.iter_mut().enumerate() {
+            client.send(&datagram(&[slot as u8]));
         }
         assert!(!local.consumer.park());
         local.consumer.unpark();
@@ -314,9 +314,9 @@ mod tests {
             client.send(&datagram(b"ping"));
             client.try_receive_inline()
         };
-        assert!((1..ALONE_AFTER).all(|_| ping(&mut first).is_none()));
+        assert!((1..SOLE_CLIENT_THRESHOLD).all(|_| ping(&mut first).is_none()));
         assert_eq!(ping(&mut first).unwrap(), b"ping");
-        lock(&transport.0.replies).push(second.number, b"late");
+        lock(&transport.0.replies).push(second.slot, b"late");
         assert_eq!(
             (ping(&mut first), lock(&transport.0.replies).count()),
             (None, 2),
@@ -332,13 +332,13 @@ mod tests {
         let mut local = Local::new(1).unwrap();
         let transport = local.transport.clone();
         let [first, second] = [transport.connect(), transport.connect()];
-        let number = first.number;
+        let slot = first.slot;
         drop(first);
-        local.reply(address_of(number), [&b"late"[..]].into_iter());
+        local.reply(address_of(slot), [&b"late"[..]].into_iter());
         local.flush();
-        assert_eq!(transport.connect().number, number);
-        assert_ne!(second.number, number);
-        assert_eq!(lock(&transport.0.slots).taken.len(), 2);
+        assert_eq!(transport.connect().slot, slot);
+        assert_ne!(second.slot, slot);
+        assert_eq!(lock(&transport.0.slots).senders.len(), 2);
     }
 
     #[test]

@@ -26,7 +26,6 @@ mod runtime;
 pub mod settings;
 pub(crate) mod startup;
 
-pub use crate::client::{node_status as process, status_client};
 pub use crate::config::group::Group;
 pub use admin::probes::{Health, Probes};
 pub use admin::safe_to_stop::NotSafe;

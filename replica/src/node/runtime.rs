@@ -106,7 +106,7 @@ fn close<M: StateMachine>(
         driver.release(probe)
     };
     let mut release = AppThread::spawn("electrode-release".into(), release);
-    let mut is_released = |watchdog: &mut Watchdog, timeout: Duration| {
+    let mut wait_for_release = |watchdog: &mut Watchdog, timeout: Duration| {
         let (Ok(release), start) = (&mut release, Instant::now()) else { return true };
         while start.elapsed() < timeout {
             if let Some(result) = release.join_within(TIMER_INTERVAL) {
@@ -120,12 +120,12 @@ fn close<M: StateMachine>(
         false
     };
     // The endpoint closes first, so that the kernel acknowledges nothing for a node that is reported as stopped.
-    let is_quick = is_released(watchdog, timeout);
+    let released_in_time = wait_for_release(watchdog, timeout);
     publish_stop(stopped, status, watchdog);
     drop((callers, control));
-    if !is_quick {
+    if !released_in_time {
         watchdog.warn("the stop is waiting for the application or the disk");
-        if !is_released(watchdog, timeout * (STOP_TIMEOUTS - 1)) {
+        if !wait_for_release(watchdog, timeout * (STOP_TIMEOUTS - 1)) {
             publish_stop(Some(Stopped::Hung), status, watchdog);
         }
     }

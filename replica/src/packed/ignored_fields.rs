@@ -101,7 +101,7 @@ fn encode(value: &impl Serialize) -> Option<Vec<u8>> {
     pack(value, &mut bytes).ok().map(|()| bytes)
 }
 
-/// The common case, which allocates nothing.
+/// Returns whether `value` encodes to exactly `bytes`. This is the common case, and allocates nothing.
 fn encodes_to(value: &impl Serialize, bytes: &[u8]) -> bool {
     struct Expected<'a>(Option<&'a [u8]>);
 

@@ -13,7 +13,7 @@ use super::machine::Machine;
 use super::trace::WordHasher;
 use super::world::World;
 
-/// All kernel memory is hashed once in this many traces.
+/// All kernel memory is hashed once per this many calls of `trace_memory`.
 const FULL_HASH_INTERVAL: u32 = 64;
 
 impl Machine {
@@ -67,7 +67,7 @@ impl World {
         if let Some(object) = &mut machine.object {
             object.fetch(&mut machine.kernel);
         }
-        let Machine { kernel, memory_traced, .. } = machine;
+        let Machine { kernel, memory_trace_count: memory_traced, .. } = machine;
         *memory_traced += 1;
         self.trace.mix(&words(kernel));
         if *memory_traced % FULL_HASH_INTERVAL == 0 {
@@ -79,7 +79,7 @@ impl World {
     /// Traces the entire kernel memory of every host.
     pub(super) fn trace_all_memory(&mut self) {
         for node in 0..self.nodes.len() {
-            self.nodes[node].memory_traced = FULL_HASH_INTERVAL - 1;
+            self.nodes[node].memory_trace_count = FULL_HASH_INTERVAL - 1;
             self.trace_memory(node);
         }
     }

@@ -188,11 +188,11 @@ impl World {
             Action::Pass => self.deliver(node, frame),
             Action::Drop => {}
             Action::Reply(reply) => {
-                let published = outcome.verdict == electrode::abi::Verdict::TxAck;
+                let was_checked = outcome.verdict == electrode::abi::Verdict::TxAck;
                 self.send_frame(
                     node,
                     reply.into(),
-                    !published || self.nodes[node].kernel.plants.shared_scratch,
+                    !was_checked || self.nodes[node].kernel.plants.shared_scratch,
                 );
             }
         }
@@ -209,8 +209,8 @@ impl World {
         if !datagram.checksum_is_full(frame) {
             return;
         }
-        let full = machine.inbox.len() >= self.profile.socket_capacity || self.scenario_socket_is_full(node);
-        if full || self.profile.socket_loss.hit(&mut self.rng) {
+        let full = machine.inbox.len() >= self.profile.socket_room || self.scenario_socket_is_full(node);
+        if full || self.profile.socket_loses.hit(&mut self.rng) {
             trace!(self, "r{node} socket loses {}", describe(frame));
             return;
         }
@@ -221,7 +221,7 @@ impl World {
     }
 
     fn ring_doorbell(&mut self, node: usize) {
-        if self.profile.doorbell_loss.hit(&mut self.rng) {
+        if self.profile.bell_lost.hit(&mut self.rng) {
             return;
         }
         self.nodes[node].rang = true;

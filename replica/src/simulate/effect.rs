@@ -60,7 +60,7 @@ impl World {
     fn advance_stalled_programs(&mut self, node: usize) {
         for cpu in 0..self.nodes[node].cpus.len() {
             let Cpu { run, stalled_until, .. } = &self.nodes[node].cpus[cpu];
-            if run.is_some() && *stalled_until <= self.now && self.profile.stall_advance.hit(&mut self.rng) {
+            if run.is_some() && *stalled_until <= self.now && self.profile.nudge.hit(&mut self.rng) {
                 for _ in 0..self.rng.u32(1..4) {
                     if self.step_cpu(node, cpu) {
                         break;

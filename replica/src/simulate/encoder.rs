@@ -56,6 +56,6 @@ impl Encoder for SimEncoder {
 
     fn take_stream(&mut self) -> Option<(OpNumber, SnapshotStream)> {
         let (op, bytes) = first_done(&mut self.streams, self.shared.as_ref())?;
-        Some((op, SnapshotStream::as_read(&bytes)))
+        Some((op, SnapshotStream::incremental(&bytes)))
     }
 }

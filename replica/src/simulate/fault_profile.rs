@@ -7,6 +7,9 @@ use fastrand::Rng;
 
 use crate::config::Durability;
 
+#[doc(hidden)]
+pub use crate::compat::simulate_fault_profile::*;
+
 /// A microsecond in nanoseconds.
 pub(super) const US: u64 = 1_000;
 /// A millisecond in nanoseconds.
@@ -54,10 +57,10 @@ pub struct LinkModel {
 /// The configuration and fault rates of one run.
 #[derive(Clone, Debug, Default)]
 pub struct FaultProfile {
-    pub timeouts: Timeouts,
+    pub times: Timeouts,
     pub members: usize,
     /// The number of learners, which have the highest indexes.
-    pub learners: usize,
+    pub observers: usize,
     pub durability: Durability,
     /// The group has keys, which rotate during the run. Forged frames lack only the key.
     pub authenticated: bool,
@@ -72,9 +75,9 @@ pub struct FaultProfile {
     /// The maximum length of a client's values.
     pub value_bytes_max: usize,
     /// The clients' request timeout.
-    pub request_timeout_ms: u64,
+    pub patience_ms: u64,
     /// How long faults are injected.
-    pub faults_ns: u64,
+    pub storm_ns: u64,
     /// The longest job of a state machine during the faults. Tests set this; without it, commits are applied at once.
     pub job_ns_max: Option<u64>,
 
@@ -83,8 +86,8 @@ pub struct FaultProfile {
     pub link: Option<LinkModel>,
     pub loss: Odds,
     pub duplicate: Odds,
-    pub reorder: Odds,
-    pub reorder_ns_max: u64,
+    pub overtake: Odds,
+    pub overtake_ns_max: u64,
     pub replay: Odds,
     pub forge: Odds,
     /// Each `_every_ns` field is a mean interval between faults. Zero disables the fault.
@@ -94,19 +97,19 @@ pub struct FaultProfile {
     // Host faults.
     pub kill_every_ns: u64,
     pub power_loss_every_ns: u64,
-    pub pause_every_ns: u64,
+    pub stop_every_ns: u64,
     /// Members are lost for good, up to a minority.
-    pub host_loss_every_ns: u64,
+    pub gone_every_ns: u64,
     /// Frames of earlier incarnations are replayed, even after the other faults have ended.
     pub playback_every_ns: u64,
     /// Replicas shut down gracefully, so a leader transfers leadership first.
-    pub shutdown_every_ns: u64,
+    pub leave_every_ns: u64,
     /// A disk is restored from a backup.
     pub restore_every_ns: u64,
     /// A disk is full for a while.
-    pub disk_full_every_ns: u64,
+    pub full_every_ns: u64,
     /// A member is promoted or demoted.
-    pub voter_change_every_ns: u64,
+    pub vote_every_ns: u64,
     /// Clients use `WATCH` before incrementing a key, which 0.1.0 does not support.
     pub watches: bool,
     /// Learners are added through the log, instead of being listed in the earlier members' configuration.
@@ -122,7 +125,7 @@ pub struct FaultProfile {
     /// Clients run the expiry workload of `paxos-demo`.
     pub expiry: bool,
     /// The longest time until a killed replica restarts.
-    pub downtime_ns_max: u64,
+    pub away_ns_max: u64,
     /// A process is preempted before a side effect.
     pub interrupt: Odds,
     pub interrupt_ns_max: u64,
@@ -130,11 +133,11 @@ pub struct FaultProfile {
     pub stall: Odds,
     pub stall_ns_max: u64,
     /// A stalled program advances a few steps at a side effect of its process.
-    pub stall_advance: Odds,
+    pub nudge: Odds,
     pub clone_fails: Odds,
-    pub doorbell_loss: Odds,
-    pub socket_loss: Odds,
-    pub socket_capacity: usize,
+    pub bell_lost: Odds,
+    pub socket_loses: Odds,
+    pub socket_room: usize,
     /// The longest duration of an fsync.
     pub fsync_ns_max: u64,
     /// The longest time to encode a snapshot.
@@ -153,10 +156,10 @@ impl FaultProfile {
                 _ => usual_members,
             },
             encode_ns_max: [0, 0, 0, MS, 20 * MS, 200 * MS][rng.usize(0..6)],
-            host_loss_every_ns: [0, 0, 0, 0, 300 * MS, 1500 * MS][rng.usize(0..6)],
+            gone_every_ns: [0, 0, 0, 0, 300 * MS, 1500 * MS][rng.usize(0..6)],
             authenticated: rng.u8(0..3) == 0,
             playback_every_ns: [0, 0, 0, 10 * MS, 20 * MS, 80 * MS][rng.usize(0..6)],
-            shutdown_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
+            leave_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
             restore_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
             wrong_clock: match rng.u8(0..6) {
                 0 => Some((rng.usize(0..2), YEAR_MS)),
@@ -164,9 +167,9 @@ impl FaultProfile {
                 _ => None,
             },
             durability: if rng.u8(0..3) == 0 { Durability::Process } else { Durability::Disk },
-            disk_full_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
-            learners: [0, 0, 0, 0, 0, 1, 1, 2][rng.usize(0..8)],
-            voter_change_every_ns: [0, 0, 0, 60 * MS, 200 * MS][rng.usize(0..5)],
+            full_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
+            observers: [0, 0, 0, 0, 0, 1, 1, 2][rng.usize(0..8)],
+            vote_every_ns: [0, 0, 0, 60 * MS, 200 * MS][rng.usize(0..5)],
             watches: rng.u8(0..5) == 0,
             grows: rng.u8(0..3) > 0,
             fast_clocks: (rng.u8(0..4) == 0).then_some(rng.u32(..)),
@@ -191,7 +194,7 @@ impl FaultProfile {
         // Without other drift, make one clock slow: only then can a leader's lease outlast the followers' grants.
         let slow_clock = (rare_rng.u8(0..3) > 0).then_some(rare_rng.usize(..) % size);
         Self {
-            timeouts: Timeouts {
+            times: Timeouts {
                 heartbeat_ns: 3 * MS,
                 resend_ns: 3 * MS,
                 leader_timeout_ns: 9 * MS,
@@ -199,7 +202,7 @@ impl FaultProfile {
             },
             members: size,
             // An explicit group size counts voters.
-            learners: if members.is_some() { 0 } else { rare.learners.min(size - 2) },
+            observers: if members.is_some() { 0 } else { rare.observers.min(size - 2) },
             durability: durability.unwrap_or([Durability::Memory, rare.durability][rng.usize(0..2)]),
             clients: rng.usize(1..7),
             log_slots: [4, 4, 8, 16][rng.usize(0..4)],
@@ -209,40 +212,40 @@ impl FaultProfile {
             repair_ops: rng.u64(1..20),
             log_bytes_max: [600, 3000, 60_000][rng.usize(0..3)],
             value_bytes_max: if large { 600 } else { [8, 40][rng.usize(0..2)] },
-            request_timeout_ms: [150, 60_000][rng.usize(0..2)],
-            faults_ns: rng.u64(1000..6000) * MS,
+            patience_ms: [150, 60_000][rng.usize(0..2)],
+            storm_ns: rng.u64(1000..6000) * MS,
             loss: pick(rng, &[0, 200, 40, 12, 6]),
             duplicate: pick(rng, &[0, 100, 20, 5]),
-            reorder: pick(rng, &[0, 50, 10, 3]),
-            reorder_ns_max: [MS, 5 * MS, 40 * MS][rng.usize(0..3)],
+            overtake: pick(rng, &[0, 50, 10, 3]),
+            overtake_ns_max: [MS, 5 * MS, 40 * MS][rng.usize(0..3)],
             replay: pick(rng, &[0, 300, 50]),
             forge: pick(rng, &[0, 200, 30]),
             partition_every_ns: interval(rng, &[30, 120]),
             clog_every_ns: interval(rng, &[30, 120]),
             kill_every_ns: interval(rng, &[60, 150, 400]),
             power_loss_every_ns: interval(rng, &[150, 400]),
-            pause_every_ns: interval(rng, &[30, 120]),
-            grows: rare.grows && rare.voter_change_every_ns > 0,
+            stop_every_ns: interval(rng, &[30, 120]),
+            grows: rare.grows && rare.vote_every_ns > 0,
             // `watches` is version-gated, so it must be off if a member of unknown version can be lost.
-            watches: rare.watches && rare.host_loss_every_ns == 0,
+            watches: rare.watches && rare.gone_every_ns == 0,
             fast_clocks: rare.fast_clocks.or(slow_clock.map(|slow| !(1 << slow))),
-            downtime_ns_max: [5 * MS, 60 * MS, 300 * MS][rng.usize(0..3)],
+            away_ns_max: [5 * MS, 60 * MS, 300 * MS][rng.usize(0..3)],
             interrupt: pick(rng, &[0, 400, 100, 30]),
             interrupt_ns_max: [100 * US, 2 * MS, 20 * MS][rng.usize(0..3)],
             stall: pick(rng, &[0, 100, 30, 10]),
-            stall_advance: pick(rng, &[0, 4, 40]),
+            nudge: pick(rng, &[0, 4, 40]),
             stall_ns_max: [200 * US, 5 * MS, 30 * MS][rng.usize(0..3)],
             clone_fails: pick(rng, &[0, 100, 10]),
-            doorbell_loss: pick(rng, &[0, 50, 5]),
-            socket_loss: pick(rng, &[0, 100, 20]),
-            socket_capacity: [4, 16, 256][rng.usize(0..3)],
+            bell_lost: pick(rng, &[0, 50, 5]),
+            socket_loses: pick(rng, &[0, 100, 20]),
+            socket_room: [4, 16, 256][rng.usize(0..3)],
             fsync_ns_max: [100 * US, 2 * MS, 20 * MS][rng.usize(0..3)],
             ..rare
         }
     }
 
     pub(super) fn voters(&self) -> usize {
-        self.members - self.learners
+        self.members - self.observers
     }
 
     /// Returns a host's clock rate, in thousandths of real time.
@@ -270,27 +273,27 @@ impl FaultProfile {
         *self = Self {
             loss: Odds::NEVER,
             duplicate: Odds::NEVER,
-            reorder: Odds::NEVER,
+            overtake: Odds::NEVER,
             replay: Odds::NEVER,
             forge: Odds::NEVER,
             partition_every_ns: 0,
             clog_every_ns: 0,
             kill_every_ns: 0,
             power_loss_every_ns: 0,
-            pause_every_ns: 0,
-            host_loss_every_ns: 0,
-            shutdown_every_ns: 0,
+            stop_every_ns: 0,
+            gone_every_ns: 0,
+            leave_every_ns: 0,
             restore_every_ns: 0,
-            disk_full_every_ns: 0,
-            voter_change_every_ns: 0,
+            full_every_ns: 0,
+            vote_every_ns: 0,
             // Even a healthy process is preempted.
             interrupt: Odds(30),
             interrupt_ns_max: 100 * US,
             stall: Odds::NEVER,
             clone_fails: Odds::NEVER,
-            doorbell_loss: Odds::NEVER,
-            socket_loss: Odds::NEVER,
-            socket_capacity: 256,
+            bell_lost: Odds::NEVER,
+            socket_loses: Odds::NEVER,
+            socket_room: 256,
             ..self.clone()
         };
     }

@@ -21,7 +21,7 @@ impl World {
         for fault in Fault::ALL {
             self.schedule_fault(fault);
         }
-        let end = self.profile.faults_ns;
+        let end = self.profile.storm_ns;
         self.schedule(end, SimEvent::EndFaults);
         self.schedule(end + SETTLE_NS, SimEvent::Deadline);
     }
@@ -32,13 +32,13 @@ impl World {
             Fault::Clog => self.profile.clog_every_ns,
             Fault::Kill => self.profile.kill_every_ns,
             Fault::PowerLoss => self.profile.power_loss_every_ns,
-            Fault::Pause => self.profile.pause_every_ns,
-            Fault::HostLoss => self.profile.host_loss_every_ns,
+            Fault::Pause => self.profile.stop_every_ns,
+            Fault::HostLoss => self.profile.gone_every_ns,
             Fault::Playback => self.profile.playback_every_ns,
-            Fault::Shutdown => self.profile.shutdown_every_ns,
+            Fault::Shutdown => self.profile.leave_every_ns,
             Fault::Restore => self.profile.restore_every_ns,
-            Fault::DiskFull => self.profile.disk_full_every_ns,
-            Fault::VoterChange => self.profile.voter_change_every_ns,
+            Fault::DiskFull => self.profile.full_every_ns,
+            Fault::VoterChange => self.profile.vote_every_ns,
         };
         if mean_interval > 0 {
             let at = self.draw_time(mean_interval);
@@ -113,7 +113,7 @@ impl World {
     fn back_up_or_restore(&mut self, node: usize) {
         // A learner's rollback is detected only when it is promoted. It would then recover regardless of how
         // many others are down.
-        if node >= self.profile.voters() && self.profile.voter_change_every_ns > 0 {
+        if node >= self.profile.voters() && self.profile.vote_every_ns > 0 {
             return;
         }
         let machine = &self.nodes[node];
@@ -216,18 +216,20 @@ impl World {
     fn partition(&mut self, node: usize) {
         let members = self.profile.members;
         let until = self.now + self.rng.u64(MS..60 * MS);
-        let (out, back) = [(true, false), (false, true), (true, true)][self.rng.usize(0..3)];
+        let (outbound, inbound) = [(true, false), (false, true), (true, true)][self.rng.usize(0..3)];
         let (side, others) = match self.rng.u8(0..3) {
             0 => (1 << node, 1 << self.rng.usize(0..members)),
             1 => (1 << node, u32::MAX),
             _ => (1 << node | self.rng.u32(..), u32::MAX),
         };
         let all = u32::MAX >> (32 - members);
-        trace!(self, "cut: {:05b} from {:05b}, out {out}, back {back}", side & all, others & all);
+        trace!(self, "cut: {:05b} from {:05b}, out {outbound}, back {inbound}", side & all, others & all);
         let is_in = |set: u32, node: usize| set >> node & 1 == 1;
         for from in (0..members).filter(|from| is_in(side, *from)) {
             for to in (0..members).filter(|to| is_in(others, *to) && !is_in(side, *to)) {
-                for (from, to) in [(from, to)].into_iter().filter(|_| out).chain(back.then_some((to, from))) {
+                for (from, to) in
+                    [(from, to)].into_iter().filter(|_| outbound).chain(inbound.then_some((to, from)))
+                {
                     self.links[from][to].blocked = true;
                     self.schedule(until, SimEvent::Heal { from, to });
                 }

@@ -166,8 +166,8 @@ impl FastPath for SimKernel {
             kernel.control.released = opening.tail.0;
             kernel.control.commit = 0;
             kernel.control.durable = 0;
-            kernel.control.heard_op = words::tagged(opening.epoch, opening.progress.op);
-            kernel.control.heard_count = words::tagged(opening.epoch, OpNumber(opening.progress.count));
+            kernel.control.heard_op = words::tagged(opening.epoch, opening.heard.op);
+            kernel.control.heard_count = words::tagged(opening.epoch, OpNumber(opening.heard.count));
         });
         if opening.fresh {
             self.write_config(opening.view, opening.leader);
@@ -251,12 +251,12 @@ impl FastPath for SimKernel {
         self.atomic(|kernel| kernel.control.last_leader_ns)
     }
 
-    fn leader_progress(&self, epoch: Epoch) -> LeaderProgress {
+    fn heard(&self, epoch: Epoch) -> LeaderProgress {
         let (op, count) = self.atomic(|kernel| (kernel.control.heard_op, kernel.control.heard_count));
         LeaderProgress { op: words::op_in_epoch(op, epoch), count: words::op_in_epoch(count, epoch).0 }
     }
 
-    fn reset_commit_seq(&mut self, epoch: Epoch, count: u64) {
+    fn restart_count(&mut self, epoch: Epoch, count: u64) {
         self.step("resetting the Commit sequence", |kernel| {
             kernel.control.heard_count = words::tagged(epoch, OpNumber(count));
         });
@@ -286,7 +286,7 @@ impl FastPath for SimKernel {
         Ok(())
     }
 
-    fn template_addr(&self) -> Option<SocketAddr> {
+    fn carrier(&self) -> Option<SocketAddr> {
         Some(TEMPLATE_ADDRESS)
     }
 
@@ -294,7 +294,7 @@ impl FastPath for SimKernel {
         targets
     }
 
-    fn templates_seen(&self) -> Option<u64> {
+    fn carriers_met(&self) -> Option<u64> {
         Some(lock(&self.shared).nodes[self.node].templates)
     }
 
@@ -314,7 +314,7 @@ impl FastPath for SimKernel {
         None
     }
 
-    fn read_cache(&mut self) -> Option<&mut dyn CacheTable> {
+    fn answering(&mut self) -> Option<&mut dyn CacheTable> {
         Some(self)
     }
 
@@ -324,7 +324,7 @@ impl FastPath for SimKernel {
 }
 
 impl CacheTable for SimKernel {
-    fn slots(&self) -> u32 {
+    fn places(&self) -> u32 {
         self.atomic(|kernel| kernel.params.answers)
     }
 
@@ -349,13 +349,13 @@ impl CacheTable for SimKernel {
         self.step("setting the cache's deadline", |kernel| kernel.control.answer_until_ns = ns);
     }
 
-    fn take_hit(&mut self) -> bool {
+    fn take_answered(&mut self) -> bool {
         self.atomic(|kernel| std::mem::take(&mut kernel.control.answered) != 0)
     }
 
-    fn admit(&mut self, caller: ClientHash) {
+    fn admit(&mut self, client: ClientHash) {
         self.step("admitting a client", |kernel| {
-            kernel.callers[caller.index(kernel.params.answers)] = caller.word(kernel.control.virtual_now_ns);
+            kernel.callers[client.index(kernel.params.answers)] = client.word(kernel.control.virtual_now_ns);
         });
     }
 }

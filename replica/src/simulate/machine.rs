@@ -98,7 +98,7 @@ pub(super) struct Machine {
     /// The loaded bytecode, if it is used.
     pub object: Option<Object>,
     /// How many times the kernel memory has been traced.
-    pub memory_traced: u32,
+    pub memory_trace_count: u32,
     pub cpus: [Cpu; 2],
     /// Whether the programs are attached.
     pub attached: bool,
@@ -148,7 +148,7 @@ impl Machine {
             addr: config.replicas[id],
             kernel: new_kernel(id, config, profile, 0, Plants::NONE),
             object: None,
-            memory_traced: 0,
+            memory_trace_count: 0,
             cpus: Default::default(),
             attached: false,
             leaked_programs: Vec::new(),
@@ -202,9 +202,9 @@ impl Machine {
     }
 
     /// L7: records that the clone for `peer` failed.
-    pub(super) fn miss(&mut self, op: OpNumber, view: View, peer: usize) {
+    pub(super) fn record_missed(&mut self, op: OpNumber, view: View, peer: usize) {
         if let Some(object) = &self.object {
-            return object.miss(op, view, peer);
+            return object.record_missed(op, view, peer);
         }
         let missed = self.missed_at(op);
         if (missed.op, missed.view) == (op, view) {

@@ -65,7 +65,7 @@ impl World {
     }
 
     /// Returns the number of members in the cluster.toml of `node`.
-    pub(super) fn listed_by(&self, node: usize) -> usize {
+    pub(super) fn configured_members(&self, node: usize) -> usize {
         let is_old = self.profile.grows && self.nodes[node].config_file != ConfigFile::Current;
         if is_old { self.profile.voters().max(node + 1) } else { self.profile.members }
     }

@@ -79,4 +79,7 @@ pub use bytecode::Programs;
 pub use check::{Checked, Committed, Coverage, Violation};
 pub use run::{Outcome, Setting, run_workload};
 
+#[doc(hidden)]
+pub use crate::compat::simulate::*;
+
 pub const PLANT_HINT: &str = "`--plant list` lists them";

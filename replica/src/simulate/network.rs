@@ -19,7 +19,7 @@ use crate::wire::codec;
 use crate::wire::message::Packet;
 
 /// The number of recent frames that are kept for replay and forgery.
-const SEEN_MAX: usize = 128;
+const RECENT_FRAMES_MAX: usize = 128;
 /// The source address of forged frames.
 const NON_MEMBER: [u8; 4] = [10, 0, 9, 9];
 
@@ -65,7 +65,7 @@ impl World {
         if self.scenario.is_some() {
             return self.scenario_transmit(from, to, frame);
         }
-        self.remember(to, &frame);
+        self.record_recent(to, &frame);
         self.record(from, to, &frame);
         if self.links[from][to].blocked || self.loses_clock_report(&frame) {
             return;
@@ -93,33 +93,33 @@ impl World {
     fn arrivals(&mut self) -> impl Iterator<Item = u64> + use<> {
         let Self { profile, rng, now, .. } = self;
         let arrival = |rng: &mut fastrand::Rng| {
-            let late = profile.reorder.hit(rng);
-            *now + rng.u64(20 * US..100 * US) + if late { rng.u64(0..profile.reorder_ns_max) } else { 0 }
+            let late = profile.overtake.hit(rng);
+            *now + rng.u64(20 * US..100 * US) + if late { rng.u64(0..profile.overtake_ns_max) } else { 0 }
         };
         let first = (!profile.loss.hit(rng)).then(|| arrival(rng));
         let second = profile.duplicate.hit(rng).then(|| arrival(rng));
         first.into_iter().chain(second)
     }
 
-    fn remember(&mut self, to: usize, frame: &Frame) {
+    fn record_recent(&mut self, to: usize, frame: &Frame) {
         if self.faults_ended {
             return;
         }
-        if self.seen.len() == SEEN_MAX {
-            self.seen.pop_front();
+        if self.recent_frames.len() == RECENT_FRAMES_MAX {
+            self.recent_frames.pop_front();
         }
-        self.seen.push_back((to, frame.clone()));
+        self.recent_frames.push_back((to, frame.clone()));
     }
 
     /// Randomly replays or forges a recent frame.
     fn replay_or_forge(&mut self) {
         if self.profile.replay.hit(&mut self.rng) {
-            let (to, frame) = self.pick_seen();
+            let (to, frame) = self.pick_recent();
             let at = self.now + self.rng.u64(0..50 * MS);
             self.schedule(at, SimEvent::Arrive { node: to, frame });
         }
         if self.profile.forge.hit(&mut self.rng) {
-            let (to, frame) = self.pick_seen();
+            let (to, frame) = self.pick_recent();
             if let Some(frame) = self.forge(to, &frame) {
                 let at = self.now + self.rng.u64(10 * US..200 * US);
                 self.schedule(at, SimEvent::Arrive { node: to, frame });
@@ -127,9 +127,9 @@ impl World {
         }
     }
 
-    fn pick_seen(&mut self) -> (usize, Frame) {
-        let index = self.rng.usize(0..self.seen.len());
-        self.seen[index].clone()
+    fn pick_recent(&mut self) -> (usize, Frame) {
+        let index = self.rng.usize(0..self.recent_frames.len());
+        self.recent_frames[index].clone()
     }
 
     /// Corrupts a frame, or gives it a random header and a non-member's address. Members' addresses are
@@ -196,7 +196,7 @@ impl World {
             if self.profile.clone_fails.hit(&mut self.rng) {
                 trace!(self, "r{node} clone for r{peer} fails, op {op}");
                 if prepare {
-                    self.nodes[node].miss(op, view, peer);
+                    self.nodes[node].record_missed(op, view, peer);
                 }
                 continue;
             }

@@ -121,8 +121,10 @@ fn endpoint_bugs(bugs: Plants) -> EndpointPlants {
 impl World {
     fn endpoint_config(&self, node: usize, incarnation: u32) -> EndpointConfig {
         let config = &self.config;
-        let mut endpoint =
-            EndpointConfig::new(config.replicas[..self.listed_by(node)].to_vec(), ReplicaId(node as u8));
+        let mut endpoint = EndpointConfig::new(
+            config.replicas[..self.configured_members(node)].to_vec(),
+            ReplicaId(node as u8),
+        );
         endpoint.may_grow = self.profile.grows;
         endpoint.group = config.group;
         endpoint.config_hash = config.config_hash();
@@ -144,7 +146,7 @@ impl World {
     fn replica_config(&self, node: usize, incarnation: u32) -> ReplicaConfig {
         let hash = self.config.config_hash();
         let mut replica = ReplicaConfig::new(ReplicaId(node as u8), self.profile.voters(), incarnation, hash);
-        replica.observers = self.listed_by(node) - self.profile.voters();
+        replica.observers = self.configured_members(node) - self.profile.voters();
         (replica.kernel_answers, replica.takes_trains) = (true, true);
         replica.follower_reads = self.profile.follower_reads;
         replica.payload_bytes_max = self.config.payload_bytes_max as usize;
@@ -154,7 +156,7 @@ impl World {
         replica.window_ops = u64::from(self.config.quorum_window) / 2;
         replica.client_sessions_max = super::workload::CLIENT_SESSIONS_MAX;
         let Timeouts { heartbeat_ns, resend_ns, leader_timeout_ns, view_change_timeout_ns } =
-            self.profile.timeouts;
+            self.profile.times;
         (replica.heartbeat_ns, replica.resend_ns) = (heartbeat_ns, resend_ns);
         (replica.leader_timeout_ns, replica.vow_ns, replica.vow_ns_max) =
             (leader_timeout_ns, leader_timeout_ns, leader_timeout_ns);
@@ -209,7 +211,7 @@ impl World {
         if self.nodes[node].restart == RestartMode::Never {
             return;
         }
-        let downtime_max = self.profile.downtime_ns_max;
+        let downtime_max = self.profile.away_ns_max;
         // Slow down the restart loop of a member that its peers will reject.
         let pause = if self.nodes[node].restart == RestartMode::Normal { 0 } else { 50 * MS };
         let restart_at = self.now + pause + self.rng.u64(US..downtime_max);
@@ -315,7 +317,7 @@ pub(super) fn start(shared: &Shared, node: usize) {
         }
     };
     let (factory, state_bytes_max) =
-        (world.clients.workload.factory(), world.clients.workload.state_bytes_max());
+        (world.clients.workload.machines(), world.clients.workload.state_bytes_max());
     drop(world);
 
     let transport = SimTransport { shared: shared.clone(), node };
@@ -388,7 +390,7 @@ pub(super) fn step(shared: &Shared, node: usize) {
         let (change, learners) = (world.pending_change(), world.new_learners());
         let machine = &mut world.nodes[node];
         let Process::Asleep(driver) = std::mem::replace(&mut machine.process, Process::Running) else {
-            unreachable!("only sleepers are woken")
+            unreachable!("only a sleeping process is woken")
         };
         machine.wake_at = u64::MAX;
         (driver, keys, machine.shutdown_deadline, change, learners)

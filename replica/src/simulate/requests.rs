@@ -16,7 +16,7 @@ impl World {
     pub(super) fn workload(&mut self) -> (&mut dyn Workload, Context<'_>) {
         let ctx = Context {
             now: self.now,
-            faults_ended: self.faults_ended,
+            calm: self.faults_ended,
             rng: &mut self.rng,
             log: self.checker.committed_ops(),
             command_bytes_max: self.clients.group.command_bytes_max(),
@@ -134,7 +134,7 @@ impl World {
                 self.clients.responses += 1;
                 self.trace.mix(&[index as u64, response.request, response.after as u64]);
                 let (workload, ctx) = self.workload();
-                match workload.on_response(ctx, index, response) {
+                match workload.answered(ctx, index, response) {
                     Ok(op) => self.clients.observed_op = self.clients.observed_op.max(op),
                     Err(violation) => self.report(Err(violation)),
                 }
@@ -142,7 +142,7 @@ impl World {
             }
             Step::Failed(error) => {
                 let (workload, ctx) = self.workload();
-                let checked = workload.on_failure(ctx, index, &error);
+                let checked = workload.failed(ctx, index, &error);
                 self.report(checked);
                 if matches!(error.clone().into(), crate::WriteError::NotApplied(_)) {
                     self.on_not_applied(index);

@@ -69,7 +69,7 @@ pub fn run_workload(
     setting: &Setting,
     workload: Box<dyn Workload>,
 ) -> Outcome {
-    profile.faults_ns = setting.storm_ms.map_or(profile.faults_ns, |ms| profile.faults_ns.min(ms * MS));
+    profile.storm_ns = setting.storm_ms.map_or(profile.storm_ns, |ms| profile.storm_ns.min(ms * MS));
     let mut trace = Trace::new(setting.trace);
     trace.line(0, || format!("seed {seed}: {profile:?}"));
     let mut world = World::new(rng, profile, setting.plants, setting.programs, workload, trace, run_until);

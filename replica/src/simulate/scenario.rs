@@ -17,6 +17,9 @@ use super::check::Violation;
 pub use super::scenario_state::Application;
 use crate::core::plant::{Plant, Plants};
 
+#[doc(hidden)]
+pub use crate::compat::simulate_scenario::*;
+
 /// A parsed scenario.
 #[derive(Clone, Debug)]
 pub struct Scenario {

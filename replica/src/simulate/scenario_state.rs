@@ -79,7 +79,7 @@ pub(super) struct ScenarioState {
     /// The breakpoints of each replica.
     pub stalls: Vec<Vec<Stall>>,
     /// Whether each replica's socket buffer is full.
-    pub full: Vec<bool>,
+    pub socket_full: Vec<bool>,
 }
 
 impl ScenarioState {
@@ -93,12 +93,15 @@ impl ScenarioState {
             seen: Vec::new(),
             requests: Vec::new(),
             stalls: (0..members).map(|_| Vec::new()).collect(),
-            full: vec![false; members],
+            socket_full: vec![false; members],
         }
     }
 
     pub(super) fn request(&self, name: &str) -> &NamedRequest {
-        self.requests.iter().find(|request| request.name == name).expect("the script knows its requests")
+        self.requests
+            .iter()
+            .find(|request| request.name == name)
+            .expect("the parser checked the request's name")
     }
 
     /// Returns the bytes that identify a request within a packet.
@@ -132,7 +135,7 @@ impl ScenarioState {
     }
 
     pub(super) fn add_rule(&mut self, link: Link, filter: &PacketFilter, hold: bool) {
-        let members = self.full.len();
+        let members = self.socket_full.len();
         for from in (0..members).filter(|from| link.from.is_none_or(|only| only == *from)) {
             for to in (0..members).filter(|to| *to != from && link.to.is_none_or(|only| only == *to)) {
                 self.rules.push(Rule { from, to, filter: filter.clone(), hold });

@@ -22,7 +22,7 @@ impl World {
     pub(super) fn damage_tail(&mut self, node: usize) {
         // Together with lost or restored directories, these faults would need an operator.
         let is_only_loss =
-            !self.faults_ended && self.profile.host_loss_every_ns == 0 && self.profile.restore_every_ns == 0;
+            !self.faults_ended && self.profile.gone_every_ns == 0 && self.profile.restore_every_ns == 0;
         let has_bad_disk = node == 1 && self.has_bad_disk();
         let disk = &mut self.nodes[node].disk;
         if !std::mem::take(&mut disk.lost_power) || disk.state.is_none() || !is_only_loss {
@@ -41,10 +41,10 @@ impl World {
         let profile = &self.profile;
         profile.durability == Durability::Disk
             && profile.voters() >= 3
-            && [profile.voter_change_every_ns, profile.host_loss_every_ns, profile.restore_every_ns] == [0; 3]
+            && [profile.vote_every_ns, profile.gone_every_ns, profile.restore_every_ns] == [0; 3]
     }
 
-    /// The operator recovers the group if it waits for that after the faults, but only for a disk that did drop synced data.
+    /// Runs `recover` if the group awaits the operator after the faults, but only if a disk really lost synced data.
     /// The checkers still require every committed op to survive.
     #[cfg_attr(not(debug_assertions), inline)]
     pub(super) fn recover_if_asked(&mut self) {
@@ -147,9 +147,9 @@ impl SimStorage {
     /// replica does nothing else until its view is saved.
     fn delay_save(&self) {
         let mut world = lock(&self.shared);
-        let (now, waits) = (world.now, world.memory_only());
+        let (now, memory_only) = (world.now, world.memory_only());
         let machine = &mut world.nodes[self.node];
-        if waits && machine.sync_delay_ns > 0 && !std::mem::replace(&mut machine.is_saving, true) {
+        if memory_only && machine.sync_delay_ns > 0 && !std::mem::replace(&mut machine.is_saving, true) {
             machine.full_until = now + machine.sync_delay_ns;
         }
     }
@@ -221,8 +221,8 @@ impl Storage for SimStorage {
         snapshot: Option<(OpNumber, Bytes)>,
         entries: &[LogEntry],
     ) -> Result<(), StorageError> {
-        let memory = lock(&self.shared).memory_only();
-        if memory {
+        let memory_only = lock(&self.shared).memory_only();
+        if memory_only {
             return Ok(());
         }
         self.sync("installing a log", |disk| {
@@ -254,9 +254,9 @@ impl Storage for SimStorage {
 
     fn poll(&mut self) -> Result<Progress, StorageError> {
         let mut world = lock(&self.shared);
-        let writes = world.profile.durability == Durability::Process;
+        let is_process_mode = world.profile.durability == Durability::Process;
         let disk = &mut world.nodes[self.node].disk;
-        if writes {
+        if is_process_mode {
             disk.durable = disk.end();
         }
         let snapshot = disk.snapshot.as_ref().map_or(OpNumber(0), |(op, _)| *op);

@@ -111,20 +111,20 @@ impl FastPath for WatchedPath {
         self.inner.commit_seen(epoch)
     }
 
-    fn leader_progress(&self, epoch: Epoch) -> LeaderProgress {
-        self.inner.leader_progress(epoch)
+    fn heard(&self, epoch: Epoch) -> LeaderProgress {
+        self.inner.heard(epoch)
     }
 
-    fn reset_commit_seq(&mut self, epoch: Epoch, count: u64) {
-        self.call("restarting the leader's count", |path| path.reset_commit_seq(epoch, count));
+    fn restart_count(&mut self, epoch: Epoch, count: u64) {
+        self.call("restarting the leader's count", |path| path.restart_count(epoch, count));
     }
 
     fn last_leader_ns(&self) -> u64 {
         self.inner.last_leader_ns()
     }
 
-    fn orphan_expiry_ns(&self) -> u64 {
-        self.inner.orphan_expiry_ns()
+    fn earlier_life_ends_ns(&self) -> u64 {
+        self.inner.earlier_life_ends_ns()
     }
 
     fn expect_incarnation(&mut self, peer: ReplicaId, incarnation: u32) {
@@ -138,16 +138,16 @@ impl FastPath for WatchedPath {
         }
     }
 
-    fn template_addr(&self) -> Option<SocketAddr> {
-        self.inner.template_addr()
+    fn carrier(&self) -> Option<SocketAddr> {
+        self.inner.carrier()
     }
 
     fn reached(&self, targets: ReplicaSet) -> ReplicaSet {
         self.inner.reached(targets)
     }
 
-    fn templates_seen(&self) -> Option<u64> {
-        self.inner.templates_seen()
+    fn carriers_met(&self) -> Option<u64> {
+        self.inner.carriers_met()
     }
 
     fn arm(&mut self, wake: Wake) {
@@ -170,11 +170,11 @@ impl FastPath for WatchedPath {
         self.inner.bell()
     }
 
-    fn read_cache(&mut self) -> Option<&mut dyn CacheTable> {
+    fn answering(&mut self) -> Option<&mut dyn CacheTable> {
         if self.is_atomic {
             effect(&self.shared, self.node, "updating the read cache");
         }
-        self.inner.read_cache()
+        self.inner.answering()
     }
 
     fn verdicts(&self) -> Result<Vec<(Verdict, u64)>> {

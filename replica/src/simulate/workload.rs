@@ -9,6 +9,9 @@ use super::trace::Trace;
 use crate::client::session::RequestError;
 use crate::machine::{Factory, RequestKind, StateMachine};
 
+#[doc(hidden)]
+pub use crate::compat::simulate_workload::*;
+
 /// The size of every client table.
 pub(crate) const CLIENT_SESSIONS_MAX: usize = 64;
 
@@ -23,12 +26,12 @@ pub struct Response {
     pub after: usize,
 }
 
-/// What a workload sees of the world.
+/// The part of the simulation's state that a workload can access.
 pub struct Context<'a> {
     /// Virtual time in nanoseconds.
     pub now: u64,
     /// The faults have ended.
-    pub faults_ended: bool,
+    pub calm: bool,
     pub rng: &'a mut Rng,
     /// The ops that are known to be committed. A response can arrive before its op is listed.
     pub log: &'a [Committed],
@@ -45,21 +48,16 @@ impl Context<'_> {
 
 /// A state machine, its requests, and the checks of its responses. Each client has one request in flight.
 pub trait Workload: Send {
-    fn factory(&self) -> Factory<Box<dyn StateMachine>>;
+    fn machines(&self) -> Factory<Box<dyn StateMachine>>;
 
     /// Returns a client's next request, of at most [`Context::command_bytes_max`].
     fn next_request(&mut self, ctx: Context<'_>, client: usize) -> Result<(RequestKind, Vec<u8>), Violation>;
 
     /// Takes a response. Returns an op that later requests must follow ([`Response::after`]), or 0.
-    fn on_response(
-        &mut self,
-        ctx: Context<'_>,
-        client: usize,
-        response: Response,
-    ) -> Result<usize, Violation>;
+    fn answered(&mut self, ctx: Context<'_>, client: usize, response: Response) -> Result<usize, Violation>;
 
     /// Handles a request that has failed.
-    fn on_failure(&mut self, ctx: Context<'_>, client: usize, error: &RequestError) -> Checked;
+    fn failed(&mut self, ctx: Context<'_>, client: usize, error: &RequestError) -> Checked;
 
     /// Checks the history of a run that has converged.
     fn finish(&mut self, log: &[Committed]) -> Checked;

@@ -117,7 +117,7 @@ pub(super) struct World {
     /// By sender, then by receiver.
     pub links: Vec<Vec<LinkState>>,
     /// Recent frames, for replay and forgery.
-    pub seen: VecDeque<(usize, Frame)>,
+    pub recent_frames: VecDeque<(usize, Frame)>,
     pub clients: Clients,
     pub checker: Checker,
     /// The count of each verdict.
@@ -166,7 +166,7 @@ impl World {
             queue: BTreeMap::new(),
             sequence: 0,
             nodes,
-            seen: VecDeque::new(),
+            recent_frames: VecDeque::new(),
             scenario: None,
             clients,
             trace,
@@ -231,12 +231,12 @@ impl World {
 fn cluster_config(profile: &FaultProfile) -> ClusterConfig {
     let replicas = (1..=profile.members).map(|host| SocketAddr::from(([10, 0, 0, host as u8], 7000)));
     let mut config = ClusterConfig::new(1, replicas.collect());
-    config.observers = profile.learners;
+    config.observers = profile.observers;
     config.durability = profile.durability;
     config.log_slots = profile.log_slots;
     config.quorum_window = profile.quorum_window;
     config.payload_bytes_max = super::fault_profile::PAYLOAD_BYTES[0] as u32;
     config.timeouts.client_retry_ms = 10;
-    config.timeouts.request_timeout_ms = profile.request_timeout_ms;
+    config.timeouts.request_timeout_ms = profile.patience_ms;
     config
 }

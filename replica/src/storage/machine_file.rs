@@ -67,7 +67,8 @@ fn read(dir: &Path) -> Result<Option<String>, StorageError> {
     }
 }
 
-/// The majority decides: a foreign command can parse by chance, and one of a later release may not parse.
+/// Returns whether `machine` recognizes at least half of the sampled commands. A foreign command can parse by
+/// chance, and one of a later release may not parse.
 fn recognizes(machine: &impl StateMachine, log: &[LogEntry]) -> bool {
     let batches = log.iter().filter_map(|entry| batch::open(&entry.payload).ok());
     let mut partial = Partial::default();

@@ -39,8 +39,8 @@ pub use disk::HistoryRecord;
 pub use error::StorageError;
 pub use machine_file::check_machine;
 pub use memory::MemoryStorage;
-pub use process::{KernelLog, open as open_beside};
-pub(crate) use reader::read_history;
+pub use process::{KernelLog, open as open_with_kernel_log};
+pub(crate) use reader::read_start_state;
 pub use reader::{Contents, read};
 pub use state_file::FILE as STATE_FILE;
 

@@ -154,7 +154,7 @@ pub(super) fn open_files(
         disk::open(Arc::clone(&files), owner, if_empty, Options { lost_power, ..options })?;
     let end = last_op(opened.snapshot.as_ref(), &opened.log);
     match read_tail(&*files, &path, end, opened.persisted.last_normal_view)? {
-        // A damaged log may end in an older view than the pinned log continues.
+        // The pinned log is ignored, because a damaged WAL may end in an older view than the pinned entries belong to.
         Some(_) if opened.past.needs_recovery() => {}
         Some(tail) => {
             tail.iter().try_for_each(|entry| opened.storage.append(entry))?;

@@ -71,7 +71,7 @@ pub fn read(
 }
 
 /// Whether the next start in `dir` would count as the first, and what earlier starts have recorded.
-pub(crate) fn read_history(dir: &Path) -> Result<(bool, ReplicaMeta), StorageError> {
+pub(crate) fn read_start_state(dir: &Path) -> Result<(bool, ReplicaMeta), StorageError> {
     let files = RealFiles::open_read_only(dir)?;
     Ok((StateFile::read(&files)?.is_none_or(|state| !state.has_saved_view()), meta_file::read(&files)?))
 }

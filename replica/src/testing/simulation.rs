@@ -102,7 +102,7 @@ impl<A: App> Simulation<A> {
                 (RequestKind::Read, bytes)
             }
         };
-        // Only a command has two values, of which the first is the version.
+        // A command is encoded as its version and then its value, so skip the version.
         let format = |bytes: &[u8]| {
             super::readable(skip_value(bytes).filter(|rest| !rest.is_empty()).unwrap_or(bytes))
         };
@@ -226,7 +226,7 @@ fn fault_profile(rng: &mut Rng, duration: Duration) -> FaultProfile {
     let members = [3, 3, 5][rng.usize(0..3)];
     let drawn = FaultProfile::draw(rng, Some(members), None);
     FaultProfile {
-        faults_ns: duration.as_nanos() as u64,
+        storm_ns: duration.as_nanos() as u64,
         kill_every_ns: drawn.kill_every_ns.max(150 * MS),
         partition_every_ns: drawn.partition_every_ns.max(60 * MS),
         // A short log makes members catch up from snapshots.
@@ -239,7 +239,7 @@ fn fault_profile(rng: &mut Rng, duration: Duration) -> FaultProfile {
         encode_ns_max: drawn.encode_ns_max.min(20 * MS),
         authenticated: false,
         grows: false,
-        host_loss_every_ns: 0,
+        gone_every_ns: 0,
         restore_every_ns: 0,
         playback_every_ns: 0,
         ..drawn

@@ -13,11 +13,12 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 pub use crate::compat::wire_address::*;
 
 /// The number of former addresses that are remembered per member: its first and the most recent ones.
-const FORMER: usize = 8;
-/// At the end of the earlier addresses, this marks a removed member (M9). They never repeat otherwise. Older clients ignore it.
+const FORMER_ADDRESSES_MAX: usize = 8;
+/// Marks a removed member when it ends the list of former addresses (M9), which has no duplicates otherwise.
+/// Older clients ignore it.
 const TOMBSTONE: [u32; 2] = [u32::MAX; 2];
 /// The number of entries that fit the smallest reply.
-const PER_REPLY: usize = 17;
+const ENTRIES_PER_REPLY: usize = 17;
 
 /// An encoded socket address. IPv4 addresses are mapped to IPv6.
 #[derive(Copy, Clone, Default, PartialEq, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
@@ -52,7 +53,7 @@ struct EncodedEntry {
     member: u8,
     since: U64,
     address: Address,
-    former: [U32; FORMER],
+    former: [U32; FORMER_ADDRESSES_MAX],
 }
 
 /// A member's address according to the log.
@@ -65,7 +66,7 @@ pub struct MemberAddress {
     pub since: OpNumber,
     /// The address.
     pub address: SocketAddr,
-    former: [u32; FORMER],
+    former: [u32; FORMER_ADDRESSES_MAX],
 }
 
 impl MemberAddress {
@@ -94,7 +95,7 @@ impl MemberAddress {
     }
 
     pub(crate) fn into_tombstone(mut self) -> Self {
-        self.former[FORMER - TOMBSTONE.len()..].copy_from_slice(&TOMBSTONE);
+        self.former[FORMER_ADDRESSES_MAX - TOMBSTONE.len()..].copy_from_slice(&TOMBSTONE);
         self
     }
 
@@ -126,7 +127,7 @@ impl MemberAddresses {
 
     /// Encodes the first 17 entries, which fit any reply.
     pub fn for_clients(&self) -> Vec<u8> {
-        self.iter().take(PER_REPLY).flat_map(MemberAddress::bytes).collect()
+        self.iter().take(ENTRIES_PER_REPLY).flat_map(MemberAddress::bytes).collect()
     }
 
     /// Returns whether the log has never added or moved a member.
@@ -162,7 +163,7 @@ impl MemberAddresses {
         for entry in self.0.iter_mut().filter(|entry| entry.since > op) {
             entry.since = op.next();
             if entry.former.ends_with(&TOMBSTONE) {
-                entry.former[FORMER - TOMBSTONE.len()..].fill(0);
+                entry.former[FORMER_ADDRESSES_MAX - TOMBSTONE.len()..].fill(0);
             }
         }
     }
@@ -185,7 +186,7 @@ impl MemberAddresses {
             member,
             since,
             address: to,
-            former: known.map_or([0; FORMER], |known| known.former),
+            former: known.map_or([0; FORMER_ADDRESSES_MAX], |known| known.former),
         };
         known
             .map(|known| known.address)

@@ -44,11 +44,11 @@ pub(crate) struct History {
 impl History {
     /// Returns whether `start` would start a view twice, or without a committed op.
     pub fn rules_out(&self, start: StartedView) -> bool {
-        let is_other = |known: &StartedView| {
+        let conflicts = |known: &StartedView| {
             known.view == start.view && known.id != start.id && known.id.min(start.id) != 0
         };
         start.view > self.committed.view && !start.origin.covers(self.committed)
-            || self.views.iter().any(is_other)
+            || self.views.iter().any(conflicts)
     }
 
     /// Returns whether the two histories cannot describe the same log.
@@ -64,7 +64,7 @@ impl History {
             Err(at) => self.views.insert(at, start),
         }
         if self.views.len() > VIEWS_MAX {
-            // An absent member needs the first views that it has missed, however many follow.
+            // An unreachable member needs the first views that it has missed, however many follow.
             self.views.remove(if self.views[0].origin.op < self.stable { 0 } else { VIEWS_MAX / 2 });
         }
     }
@@ -77,8 +77,8 @@ impl History {
 
     /// Returns the last view that is known to have started.
     pub fn last_view(&self) -> Option<View> {
-        let of_commit = (self.committed.op > OpNumber(0)).then_some(self.committed.view);
-        self.views.last().map(|start| start.view).max(of_commit)
+        let commit_view = (self.committed.op > OpNumber(0)).then_some(self.committed.view);
+        self.views.last().map(|start| start.view).max(commit_view)
     }
 
     /// Returns the last op of a log that is known to be committed.
@@ -89,7 +89,7 @@ impl History {
         if ancestor.view <= log.view { ancestor.op.min(log.op) } else { OpNumber(0) }
     }
 
-    /// Forgets what came after `end`.
+    /// Discards the commits and view starts after `end`.
     pub fn rewind(&mut self, end: Position) {
         self.committed = self.committed.min(end);
         self.stable = self.stable.min(end.op);
@@ -103,7 +103,7 @@ impl History {
 pub(crate) struct Timeline {
     /// Random, because independent recoveries can choose the same number.
     pub id: u64,
-    /// Higher than that of every member in the recovery.
+    /// The sequence number, which exceeds the timeline number of every member in the recovery.
     pub number: u32,
     /// The timeline that it continues.
     pub parent: u64,

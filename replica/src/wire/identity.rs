@@ -27,7 +27,7 @@ pub struct Identity {
     pub(crate) phase: Phase,
 }
 
-/// How far a member takes part in its group.
+/// A member's stage of participation in its group.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Phase {
     /// It has never been in a view.
@@ -70,9 +70,9 @@ impl Identity {
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct KnownStart {
-    /// 0 if the two never completed a handshake.
+    /// 0 if the member and the peer never completed a handshake.
     pub incarnation: u32,
-    /// 0 if one of the two ran a release without start IDs.
+    /// The start ID, or 0 if either side ran a release without start IDs.
     pub id: u64,
     /// The member's view at that time.
     pub view: View,
@@ -81,7 +81,7 @@ pub(crate) struct KnownStart {
 /// What a peer expects a member's directory to hold (D7).
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Expectation {
-    /// 0 if the two never completed a handshake.
+    /// 0 if the member and the peer never completed a handshake.
     pub storage_id: u32,
     pub start: KnownStart,
     /// An op that the member has acknowledged, in `view` at the latest.

@@ -58,7 +58,7 @@ pub struct PeerInfo {
 
 impl PeerInfo {
     /// Returns only the fields that stay true if the message is reordered or replayed.
-    pub(crate) fn lasting(self) -> Self {
+    pub(crate) fn replay_safe(self) -> Self {
         Self { is_new: false, host: None, payload_bytes: None, ..self }
     }
 }

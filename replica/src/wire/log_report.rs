@@ -73,8 +73,9 @@ impl LogReports {
     /// Returns the configurations that a view change may use. They differ while only a learner holds the last membership change.
     fn configurations(&self) -> impl Iterator<Item = Voters> {
         let newest = self.best(self.reported()).map(|(_, log)| log.voters);
-        let of_voters = newest.and_then(|newest| self.best(newest.voters())).map(|(_, log)| log.voters);
-        newest.into_iter().chain(of_voters)
+        let best_among_voters =
+            newest.and_then(|newest| self.best(newest.voters())).map(|(_, log)| log.voters);
+        newest.into_iter().chain(best_among_voters)
     }
 
     pub(crate) fn voters(&self) -> ReplicaSet {

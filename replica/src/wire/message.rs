@@ -211,7 +211,7 @@ pub enum ReplyStatus {
     /// Not executed now, but the session is not in the client table, so an earlier attempt may have been. Start a new session.
     SessionUnknown = 4,
     /// Executed, with a result that does not fit a datagram. Its length (u32) and checksum (u64) follow. The
-    /// leader keeps it for a while, and the client requests its fragments with [`Have`].
+    /// leader keeps it for a while, and the client requests its fragments with [`FragmentAck`].
     Large = 5,
     /// The session has sent a later request, so this result is no longer stored.
     Stale = 6,
@@ -353,9 +353,9 @@ pub enum Packet<'a> {
     ChangePlace(ChangeAddress),
     /// Member to operator: the member list.
     Roster(MemberList<'a>),
-    /// Client to leader: several reads.
+    /// Client to leader: a read batch.
     Row(ReadBatch<'a>),
-    /// The leader's kernel to the client.
+    /// The leader's kernel to the client: the reply to a read batch.
     RowReply(ReadBatchReply<'a>),
     /// Replica to replica; the bytes behind the tag, for [`crate::wire::codec::decode`].
     Peer(&'a [u8]),

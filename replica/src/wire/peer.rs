@@ -240,7 +240,7 @@ pub enum PeerMessage {
     },
     /// A digest of the member addresses that the sender knows from the log. It is sent every second if there are any (M7).
     Places {
-        /// [`Places::sum`](super::address::MemberAddresses::sum).
+        /// The digest, from [`MemberAddresses::sum`](super::address::MemberAddresses::sum).
         sum: u64,
     },
     /// One member's address, sent to a peer whose digest differs.

@@ -102,7 +102,7 @@ impl Datagram for Response {
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RecoveryRequest {
     pub nonce: u64,
-    /// The process with this start ID shall first resume in this timeline (D13).
+    /// A start ID and a timeline. If the receiver has that start ID, it resumes in the timeline before it responds (D13).
     pub resume: Option<(u64, Timeline)>,
 }
 

@@ -48,7 +48,7 @@ fn count<A: App<Command = (), Answer = u64>>(group: &Group, dir: &Path) -> Optio
 }
 
 #[test]
-fn a_directory_follows_the_name_and_not_the_type() {
+fn directory_is_bound_to_machine_id_not_type() {
     let temp = tempfile::tempdir().unwrap();
     let (mut group, dir) = (Group::loopback(1).unwrap(), temp.path());
     group.durability = Durability::Disk;
@@ -66,7 +66,7 @@ fn a_directory_follows_the_name_and_not_the_type() {
 }
 
 #[test]
-fn a_snapshot_follows_the_name_and_not_the_type() {
+fn snapshot_is_bound_to_machine_id_not_type() {
     fn restores<Writer: App, Reader: App>() -> bool {
         let bytes = Service::<Typed<Writer>>::new(8).snapshot(OpNumber(1)).encode();
         Service::<Typed<Reader>>::restore(&bytes, 8).is_ok()

@@ -10,7 +10,7 @@ use super::Visits;
 /// Writes through every member, with authentication, 5 % packet loss and a leader failure.
 #[test]
 fn every_write_is_applied_once_whatever_the_network_does() {
-    if !crate::privileged::privileged("every_write_is_applied_once_whatever_the_network_does") {
+    if !crate::privileged::privileged(&electrode_testkit::test_name()) {
         return;
     }
     let fabric = Fabric::new(FabricConfig { hosts: 3, ..FabricConfig::default() }).unwrap();
@@ -61,7 +61,7 @@ fn every_write_is_applied_once_whatever_the_network_does() {
 /// The gates of a restored group open in view 0 with a log that does not start at op 1.
 #[test]
 fn a_backup_is_taken_and_restored_over_a_lossy_network() {
-    if !crate::privileged::privileged("a_backup_is_taken_and_restored_over_a_lossy_network") {
+    if !crate::privileged::privileged(&electrode_testkit::test_name()) {
         return;
     }
     let fabric = Fabric::new(FabricConfig { hosts: 3, ..FabricConfig::default() }).unwrap();

@@ -75,7 +75,7 @@ fn raw_nodes_and_clients_have_tickets() {
     assert_eq!(node.session(b"no command".to_vec()).wait(), Err(WriteError::NotApplied(Reason::Refused)));
 }
 
-/// With one timeout after another, these calls would take 400 s.
+/// If their timeouts ran one after another, these calls would take 400 s.
 #[test]
 fn queued_calls_time_out_together() {
     let builder = Node::<Visits>::builder(Group::loopback(3).unwrap(), 0);

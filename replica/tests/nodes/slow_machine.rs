@@ -1,4 +1,4 @@
-//! The protocol goes on while application code blocks.
+//! Tests that the protocol keeps running while application code blocks.
 
 use std::io::Read;
 use std::sync::{Arc, Condvar, Mutex, mpsc};

@@ -80,13 +80,13 @@ fn log_is_kept(durability: Durability, members: u8) {
 }
 
 #[test]
-fn the_log_is_kept_behind_an_undecodable_snapshot() {
+fn undecodable_snapshot_prevents_compaction() {
     log_is_kept(Durability::Disk, 1);
 }
 
 #[test]
 #[ignore = "full tier"]
-fn whole_groups_keep_their_logs_behind_undecodable_snapshots() {
+fn undecodable_snapshot_prevents_compaction_in_group() {
     log_is_kept(Durability::Disk, 3);
     log_is_kept(Durability::Process, 3);
 }
@@ -106,7 +106,8 @@ fn determinism_check_decodes_final_state() {
     testing::assert_deterministic::<Undecodable>([String::new()]);
 }
 
-/// A counter that its clones share. What the library learns about a type holds for the process, so each test has its own.
+/// A counter that its clones share. The library remembers a faulty type for the whole process, so `TEST`
+/// gives each test its own type.
 #[derive(Clone, Default)]
 struct Shared<const TEST: u8>(Arc<RwLock<u64>>);
 

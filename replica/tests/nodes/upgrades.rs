@@ -244,7 +244,7 @@ fn a_new_state_field_that_a_command_switches_on_raises_no_alarm() {
 }
 
 #[test]
-fn a_new_state_field_that_an_old_command_updates_is_reported_until_it_is_repaired() {
+fn ungated_state_field_raises_alarm_until_repaired() {
     let mut cluster = Cluster::new(Durability::Memory);
     cluster.upgrade::<New<true, false>>(&[2, 1, 0]);
     cluster.notices.expect("states differ");
@@ -272,7 +272,7 @@ fn a_new_command_field_needs_all_members_once_it_is_used() {
 }
 
 #[test]
-fn new_layouts_take_a_release_that_reads_the_commands_first() {
+fn layout_change_needs_bridge_release() {
     for durability in [Durability::Memory, Durability::Disk] {
         let mut cluster = Cluster::new(durability);
         assert_eq!(cluster.client::<Flat>().write(0).wait(), Err(WriteError::NotApplied(Reason::Refused)));

@@ -10,9 +10,9 @@ use electrode_replica::RestoreError;
 use super::Reserve;
 use crate::image_fields::{NUMBER_BYTES, read_length, read_number, write_number};
 
-/// Further rounds proceed without waiting.
+/// The most queued rounds. Further rounds proceed without waiting.
 const ROUNDS_MAX: usize = 256;
-/// A round's further keys are not reserved.
+/// The most keys that a round reserves. Its other keys are only watched.
 pub const KEYS_MAX: usize = 128;
 
 #[derive(Clone, Debug)]
@@ -33,12 +33,13 @@ impl Reservation {
     }
 }
 
-/// Oldest first. A round waits only for older ones, so there is no deadlock.
+/// The reservation queue, oldest first. A round waits only for older ones, so there is no deadlock.
 #[derive(Clone, Debug, Default)]
 pub struct Reservations(Vec<Reservation>);
 
 impl Reservations {
-    /// Queues a round or renews its lease. Returns whether it has to be released, or else how many rounds it has to wait for.
+    /// Queues a round or renews its lease. `Ok` says whether the round must release a reservation later, and
+    /// `Err` holds the number of rounds ahead of it.
     pub fn request(
         &mut self,
         round: u64,

@@ -13,7 +13,7 @@ const BYTES_MAX: usize = 16 << 20;
 /// The overhead that each script counts towards the limit.
 const OVERHEAD_BYTES: usize = 256;
 
-/// Cloning takes constant time.
+/// The stored scripts by SHA-1. Cloning takes constant time.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     by_sha: OrdMap<Sha, Arc<[u8]>>,

@@ -4,7 +4,7 @@ use super::*;
 use crate::KvStore;
 use electrode::types::{ReplicaId, ReplicaSet, View};
 use electrode::wire::Origin;
-use electrode_replica::node::config::ClusterConfig;
+use electrode_replica::ClusterConfig;
 use electrode_replica::wire::message::{Packet, ReplyStatus};
 use std::net::SocketAddr;
 use std::sync::Arc;

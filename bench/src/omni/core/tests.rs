@@ -16,11 +16,13 @@ struct Member {
 }
 
 impl Member {
-    fn new(site: &Testbed, me: u8) -> Self {
-        let config =
-            EndpointConfig { backend: Backend::Ebpf, ..EndpointConfig::new(site.members(), ReplicaId(me)) };
+    fn new(testbed: &Testbed, me: u8) -> Self {
+        let config = EndpointConfig {
+            backend: Backend::Ebpf,
+            ..EndpointConfig::new(testbed.members(), ReplicaId(me))
+        };
         let dir = tempfile::tempdir().unwrap();
-        Self { core: site.on_host(me.into(), || Core::open(config, dir.path()).unwrap()), _dir: dir }
+        Self { core: testbed.on_host(me.into(), || Core::open(config, dir.path()).unwrap()), _dir: dir }
     }
 
     fn propose(&mut self) {
@@ -55,11 +57,11 @@ impl Member {
 }
 
 /// Starts a group in which member 0 leads. Returns `None` without eBPF.
-fn group(site: &Testbed) -> Option<Vec<Member>> {
-    if !site.has_ebpf() {
+fn group(testbed: &Testbed) -> Option<Vec<Member>> {
+    if !testbed.has_ebpf() {
         return None;
     }
-    let mut members: Vec<Member> = (0..MEMBERS as u8).map(|me| Member::new(site, me)).collect();
+    let mut members: Vec<Member> = (0..MEMBERS as u8).map(|me| Member::new(testbed, me)).collect();
     while !members[0].core.frontend.is_leader() {
         members.iter_mut().for_each(Member::tick);
         (0..10).for_each(|_| members.iter_mut().for_each(|member| member.step(None)));
@@ -81,8 +83,8 @@ fn decide(members: &mut [Member]) {
 /// The leader would stall while it copies and encodes the whole missing suffix for an `AcceptSync`.
 #[test]
 fn lagging_follower_catches_up_without_resync() {
-    let site = Testbed::new(MEMBERS);
-    let Some(mut members) = group(&site) else { return };
+    let testbed = Testbed::new(MEMBERS);
+    let Some(mut members) = group(&testbed) else { return };
     members[2].core.transport.freeze().unwrap();
     for _ in 0..9000 {
         members[0].propose();
@@ -96,8 +98,8 @@ fn lagging_follower_catches_up_without_resync() {
 
 #[test]
 fn lagging_follower_does_not_yield() {
-    let site = Testbed::new(MEMBERS);
-    let Some(mut members) = group(&site) else { return };
+    let testbed = Testbed::new(MEMBERS);
+    let Some(mut members) = group(&testbed) else { return };
     for (entries, yields) in [(BEHIND_ENTRIES + 100, false), (100, true)] {
         (0..entries).for_each(|_| members[0].propose());
         decide(&mut members[..2]);
@@ -121,12 +123,12 @@ fn lagging_follower_does_not_yield() {
 /// its broadcasts. Before each tick, there is an entry that only their kernel logs hold.
 #[test]
 fn kernel_acked_entries_survive_leader_change() {
-    let site = Testbed::new(MEMBERS);
-    let Some(mut members) = group(&site) else { return };
+    let testbed = Testbed::new(MEMBERS);
+    let Some(mut members) = group(&testbed) else { return };
     let old_leader = Some(ReplicaId(0));
     let mut decided = 0;
     let next = loop {
-        let [leader, others @ ..] = &mut members[..] else { unreachable!("three") };
+        let [leader, others @ ..] = &mut members[..] else { unreachable!("the group has three members") };
         let before = leader.core.paxos.get_accepted_idx();
         leader.propose();
         let start = Instant::now();
@@ -148,9 +150,9 @@ fn kernel_acked_entries_survive_leader_change() {
 /// An open gate would acknowledge the new leader's entries as duplicates of the deposed leader's undecided ones.
 #[test]
 fn gate_stays_frozen_until_stale_suffix_is_replaced() {
-    let site = Testbed::new(MEMBERS);
-    let Some(mut members) = group(&site) else { return };
-    let [deposed, others @ ..] = &mut members[..] else { unreachable!("three") };
+    let testbed = Testbed::new(MEMBERS);
+    let Some(mut members) = group(&testbed) else { return };
+    let [deposed, others @ ..] = &mut members[..] else { unreachable!("the group has three members") };
     (0..5).for_each(|_| deposed.propose());
     let stale_length = deposed.core.paxos.get_accepted_idx();
     let start = Instant::now();

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
-use paxos_demo::state_machine::{Command, Outcome};
+use paxos_demo::store::{Command, Outcome};
 use prost::Message;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
@@ -167,13 +167,13 @@ impl Client {
     }
 }
 
-async fn call<Q, A>(grpc: &mut Grpc<Channel>, path: &'static str, request: Q) -> Result<A, RpcError>
+async fn call<Req, Resp>(grpc: &mut Grpc<Channel>, path: &'static str, request: Req) -> Result<Resp, RpcError>
 where
-    Q: Message + Send + Sync + 'static,
-    A: Message + Default + Send + Sync + 'static,
+    Req: Message + Send + Sync + 'static,
+    Resp: Message + Default + Send + Sync + 'static,
 {
     grpc.ready().await?;
-    let codec = ProstCodec::<Q, A>::default();
+    let codec = ProstCodec::<Req, Resp>::default();
     let response = grpc.unary(tonic::Request::new(request), PathAndQuery::from_static(path), codec).await;
     Ok(response.map_err(Box::new)?.into_inner())
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::stream;
 use openraft::{Config, Raft, ReadPolicy, SnapshotPolicy};
-use paxos_demo::state_machine::{Command, Outcome};
+use paxos_demo::store::{Command, Outcome};
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpStream};
 

@@ -1,5 +1,5 @@
 //! A single-threaded closed-loop load generator. It uses the requests and checks of Electrode's
-//! ([`paxos_demo::workload::model`]).
+//! ([`paxos_demo::lab::workload::model`]).
 
 use std::cell::{Cell, RefCell};
 use std::net::IpAddr;
@@ -10,9 +10,9 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use paxos_demo::session::random_id;
-use paxos_demo::workload::model::Model;
-use paxos_demo::workload::{BusyPoll, Control, Phase, Unanswered};
+use paxos_demo::lab::workload::model::Model;
+use paxos_demo::lab::workload::{BusyPoll, Control, Phase, Unanswered};
+use paxos_demo::store::session::random_id;
 use tokio::task::LocalSet;
 
 use super::{ClientError, RunParams, Server, runtime};

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use electrode::fabric::Fabric;
-use paxos_demo::cluster::process::{ReplicaProcess, end_all};
+use paxos_demo::lab::cluster::process::{ReplicaProcess, end_all};
 use tempfile::TempDir;
 
 use super::{Server, ServerError};

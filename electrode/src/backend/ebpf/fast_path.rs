@@ -96,7 +96,7 @@ impl FastPath for Ebpf {
         self.control.last_leader_ns().load(Ordering::Relaxed)
     }
 
-    fn leader_progress(&self, epoch: Epoch) -> LeaderProgress {
+    fn heard(&self, epoch: Epoch) -> LeaderProgress {
         let of_epoch = |word: &AtomicU64| words::op_in_epoch(word.load(Ordering::Acquire), epoch);
         LeaderProgress {
             op: of_epoch(self.control.leader_op()),
@@ -104,11 +104,11 @@ impl FastPath for Ebpf {
         }
     }
 
-    fn reset_commit_seq(&mut self, epoch: Epoch, count: u64) {
+    fn restart_count(&mut self, epoch: Epoch, count: u64) {
         self.control.leader_seq().store(words::tagged(epoch, OpNumber(count)), Ordering::Release);
     }
 
-    fn orphan_expiry_ns(&self) -> u64 {
+    fn earlier_life_ends_ns(&self) -> u64 {
         // A BPF link detaches when its process exits, but a clsact filter acknowledges until its lease expires.
         if self.leased { self.opened_ns + LEASE_EXPIRY_NS } else { self.opened_ns }
     }
@@ -141,7 +141,7 @@ impl FastPath for Ebpf {
         waited
     }
 
-    fn template_addr(&self) -> Option<SocketAddr> {
+    fn carrier(&self) -> Option<SocketAddr> {
         self.broadcast.then_some(self.template_addr)
     }
 
@@ -152,7 +152,7 @@ impl FastPath for Ebpf {
         targets.iter().filter(|p| self.control.next_hop(p.index()).load(Ordering::Relaxed) != 0).collect()
     }
 
-    fn templates_seen(&self) -> Option<u64> {
+    fn carriers_met(&self) -> Option<u64> {
         self.broadcast.then(|| self.control.templates().load(Ordering::Relaxed))
     }
 
@@ -184,11 +184,11 @@ impl FastPath for Ebpf {
         Some(unsafe { BorrowedFd::borrow_raw(self.doorbell.epoll_fd()) })
     }
 
-    fn run_stats(&self) -> (u64, u64) {
+    fn time_of_programs(&self) -> (u64, u64) {
         self.hooks.as_ref().map_or((0, 0), Hooks::run_stats)
     }
 
-    fn reattach(&mut self, find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
+    fn attach_again(&mut self, find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
         let reattached = self.hooks.as_mut()?.reattach(find)?;
         if let (Some(interface), Some(watcher)) = (&reattached.to, &self.watcher) {
             watcher.follow_interface(interface.index);
@@ -196,12 +196,12 @@ impl FastPath for Ebpf {
         Some(reattached)
     }
 
-    fn accepts_foreign_vlans(&self) -> bool {
+    fn mistakes_vlans(&self) -> bool {
         let is_at_xdp = self.hooks.as_ref().is_some_and(|hooks| hooks.hook != Hook::Tc);
         is_at_xdp && self.watcher.as_ref().is_some_and(Watcher::has_vlans)
     }
 
-    fn read_cache(&mut self) -> Option<&mut dyn CacheTable> {
+    fn answering(&mut self) -> Option<&mut dyn CacheTable> {
         self.read_cache.as_mut().map(|cache| cache as &mut dyn CacheTable)
     }
 

@@ -24,15 +24,15 @@ pub(super) struct Hooks {
 
 impl Hooks {
     pub(super) fn attach(
-        wanted: Hook,
+        requested: Hook,
         interface: &Interface,
         [rx_tc, rx_xdp]: [OwnedFd; 2],
         tx: Option<OwnedFd>,
         tc: TcMechanism,
     ) -> Result<Self> {
-        let (hook, rx) = match wanted {
+        let (hook, rx) = match requested {
             Hook::Auto | Hook::Tc => (Hook::Tc, rx_tc),
-            Hook::Xdp | Hook::XdpGeneric => (wanted, rx_xdp),
+            Hook::Xdp | Hook::XdpGeneric => (requested, rx_xdp),
         };
         let mut hooks = Self { egress: None, ingress: None, interface: interface.clone(), tc, hook, rx, tx };
         hooks.attach_to(interface.clone(), [true; 2])?;
@@ -65,12 +65,12 @@ impl Hooks {
 
     /// Reattaches the programs if they were detached or the address moved to another interface. This works
     /// only with links, because a clsact filter needs privileges.
-    pub(super) fn reattach(&mut self, find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
+    pub(super) fn reattach(&mut self, find_interface: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
         let is_gone = |attached: &Option<Attached>| attached.as_ref().is_none_or(Attached::is_detached);
         let mut detached = [is_gone(&self.ingress), self.tx.is_some() && is_gone(&self.egress)];
         let name = &self.interface.name;
         let reason = if detached == [false; 2] {
-            let current = find().ok().filter(|current| current.index != self.interface.index)?;
+            let current = find_interface().ok().filter(|current| current.index != self.interface.index)?;
             detached = [true, self.tx.is_some()];
             format!("this replica's address moved to {} from {name}", current.name)
         } else if !self.interface.exists() {
@@ -84,7 +84,7 @@ impl Hooks {
             return Some(Reattached { reason: restart_hint(""), to: None });
         }
         // An interface that was removed may come back.
-        let interface = find().ok()?;
+        let interface = find_interface().ok()?;
         Some(match self.attach_to(interface, detached) {
             Ok(()) => Reattached {
                 reason: format!("{reason}; the programs were reattached"),

@@ -39,8 +39,8 @@ struct PreviousLog {
 impl Log for PreviousLog {
     type Word = AtomicU64;
 
-    fn word(&self, at: WordId) -> &AtomicU64 {
-        self.control.word(at)
+    fn word(&self, id: WordId) -> &AtomicU64 {
+        self.control.word(id)
     }
 
     fn slot<R>(&self, first: OpNumber, read: impl FnOnce(Slot<'_>) -> R) -> R {
@@ -78,7 +78,7 @@ impl Ebpf {
 
 fn create(dir: &Path) -> Result<()> {
     fs::create_dir_all(dir).map_err(|e| unavailable(dir, &e.to_string()))?;
-    if !is_bpf(dir) {
+    if !is_bpffs(dir) {
         // Leave no stray directory below the future mount point.
         let _ = fs::remove_dir(dir);
         return Err(unavailable(dir, "no BPF file system is mounted there"));
@@ -103,7 +103,7 @@ fn unavailable(dir: &Path, reason: &str) -> Error {
     }
 }
 
-pub(crate) fn is_bpf(dir: &Path) -> bool {
+pub(crate) fn is_bpffs(dir: &Path) -> bool {
     const BPF_FS_MAGIC: u32 = 0xcafe_4a11;
     let Ok(path) = std::ffi::CString::new(dir.as_os_str().as_bytes()) else { return false };
     // SAFETY: the struct consists of integers, for which zero is valid.

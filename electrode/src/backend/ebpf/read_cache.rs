@@ -54,7 +54,7 @@ impl CacheMaps {
 }
 
 impl CacheTable for CacheMaps {
-    fn slots(&self) -> u32 {
+    fn places(&self) -> u32 {
         self.entries.len()
     }
 
@@ -86,7 +86,7 @@ impl CacheTable for CacheMaps {
         self.control.cache_until_ns().store(ns, Ordering::SeqCst);
     }
 
-    fn take_hit(&mut self) -> bool {
+    fn take_answered(&mut self) -> bool {
         let hit = self.control.cache_hit();
         hit.load(Ordering::Relaxed) != 0 && hit.swap(0, Ordering::Relaxed) != 0
     }

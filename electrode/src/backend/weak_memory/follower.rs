@@ -45,7 +45,7 @@ struct Follower {
     /// The view and log at the end of each epoch.
     drained: BTreeMap<u16, (View, Vec<Payload>)>,
     /// The op that user space is waiting for.
-    asleep: Option<OpNumber>,
+    awaited_op: Option<OpNumber>,
 }
 
 impl Follower {
@@ -84,7 +84,7 @@ impl Follower {
             Sleep => {
                 let at = self.last_op().next();
                 shared::arm(&*self.memory, Wake { at_op: Some(at), ..Wake::default() });
-                self.asleep = (shared::gate(&*self.memory).op < at).then_some(at);
+                self.awaited_op = (shared::gate(&*self.memory).op < at).then_some(at);
             }
         }
     }
@@ -109,7 +109,7 @@ impl Follower {
         let appended: usize = results.iter().filter(|program| program.verdict == Verdict::TxAck).count();
         let rang = results.iter().filter(|program| program.rang).count();
         assert!(rang <= 1, "a doorbell rang {rang} times");
-        if let Some(op) = self.asleep {
+        if let Some(op) = self.awaited_op {
             let due = self.drained.values().any(|(_, log)| log.len() as u64 >= op.0);
             assert!(!due || rang == 1, "a wake-up was lost: {appended} ops, asleep for {op}");
         }
@@ -130,8 +130,14 @@ fn run(bug: Plant, slots: usize, packets: [&'static [Prepare]; 2], script: &[Ste
             }
         })
     });
-    let mut user =
-        Follower { memory, view: OLD, epoch: FIRST, log: Vec::new(), drained: BTreeMap::new(), asleep: None };
+    let mut user = Follower {
+        memory,
+        view: OLD,
+        epoch: FIRST,
+        log: Vec::new(),
+        drained: BTreeMap::new(),
+        awaited_op: None,
+    };
     script.iter().for_each(|step| user.step(*step));
     cpus.into_iter().for_each(|cpu| cpu.join().expect("loom ends the execution first"));
     [Freeze, Drain].into_iter().for_each(|step| user.step(step));

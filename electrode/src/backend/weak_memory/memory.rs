@@ -161,7 +161,11 @@ impl LoomMemory {
         let Ok(()) = shared::await_writers(self, wait, || Ok::<_, Infallible>(()));
         let epoch = if self.bug == Plant::SameEpoch { frozen.epoch } else { frozen.epoch.next() };
         let (leader, progress) = (ReplicaId(0), LeaderProgress::default());
-        shared::open(self, frozen, &Opening { state, epoch, view, leader, tail, fresh: true, progress });
+        shared::open(
+            self,
+            frozen,
+            &Opening { state, epoch, view, leader, tail, fresh: true, heard: progress },
+        );
         epoch
     }
 

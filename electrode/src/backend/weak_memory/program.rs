@@ -78,7 +78,7 @@ fn load_gate(memory: &LoomMemory) -> GateWord {
     })
 }
 
-/// `elec_claim_doorbell`: true for exactly one caller once `value` has reached it.
+/// Mirrors `elec_claim_doorbell`: returns `true` for exactly one caller once `value` has reached the threshold.
 fn claim_doorbell(memory: &LoomMemory, doorbell: &AtomicU64, value: u64) -> bool {
     let threshold = doorbell.load(Relaxed);
     threshold != 0 && value >= threshold && cas(memory, doorbell, threshold, 0).is_ok()

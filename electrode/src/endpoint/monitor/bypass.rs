@@ -73,7 +73,7 @@ impl Endpoint {
     /// Returns whether frames from other VLANs could be accepted as members' frames. This is the case if XDP
     /// was requested on an interface with VLAN devices, because NICs strip VLAN tags before XDP.
     pub fn accepts_foreign_vlans(&self) -> bool {
-        self.path.accepts_foreign_vlans()
+        self.path.mistakes_vlans()
     }
 
     /// Compares the ingress program's counters, if any, with the datagrams that user space received.
@@ -89,7 +89,7 @@ impl Endpoint {
         let received = self.stats.heard.total() - self.stats.heard.outside;
         let offloadable = received - self.stats.heard.messages;
         let framing = count(&|verdict| verdict == Verdict::PassFraming);
-        let offloads_broadcast = self.gate.state() == GateState::Lead && self.path.templates_seen().is_some();
+        let offloads_broadcast = self.gate.state() == GateState::Lead && self.path.carriers_met().is_some();
         let reaches_no_peer = offloads_broadcast
             && !self.monitor.peers(&self.config).is_empty()
             && self.reached_by_broadcast().is_empty();
@@ -132,7 +132,7 @@ impl Endpoint {
     /// Reattaches the programs if they were detached or the address moved, and returns a report.
     fn reattach(&mut self) -> Option<String> {
         let config = &self.config;
-        let reattached = self.path.reattach(&|| Interface::for_endpoint(config))?;
+        let reattached = self.path.attach_again(&|| Interface::for_endpoint(config))?;
         Some(self.on_reattached(reattached))
     }
 

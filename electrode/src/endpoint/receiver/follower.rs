@@ -1,7 +1,7 @@
 //! The follower's handling of Prepares in user space (U7, U8).
 //!
-//! With the UDP backend, all Prepares come here. With eBPF, only those do that follow a gap, find the log
-//! full or exceed a slot. Out-of-order batches are buffered until the gap closes.
+//! With the UDP backend, all Prepares come here. With eBPF, a Prepare comes here only if it follows a gap,
+//! finds the log full or exceeds a slot. Out-of-order batches are buffered until the gap closes.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;

@@ -29,7 +29,7 @@ impl Endpoint {
 
     /// Assigns the queued packets to the two threads. This changes the templates' `targets`, so it must precede tagging.
     pub(super) fn share_with_tx_thread(&mut self) {
-        let (members, template_addr) = (&self.config.members, self.path.template_addr());
+        let (members, template_addr) = (&self.config.members, self.path.carrier());
         let has_address =
             |set: ReplicaSet, to| set.iter().any(|member| same_address(members[member.index()], to));
         let peers = self.monitor.peers(&self.config);

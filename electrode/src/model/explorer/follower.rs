@@ -8,7 +8,7 @@ use std::fmt::Debug;
 
 use super::super::tests;
 use super::super::{Action, Kernel, Outcome, Plants, Run};
-use super::{Coverage, User, World, assert_caught, explore, read_logged};
+use super::{Coverage, UserSpace, World, assert_caught, explore, read_logged};
 use crate::abi::Verdict;
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet};
 use crate::wire::{self, Origin};
@@ -36,7 +36,7 @@ enum UserStep {
     SetLeader(u32),
     /// U1: `busy` must be clear before reopening.
     WaitIdle,
-    /// U6: opens with the next epoch, ignoring the busy bit. Omitting [`WaitIdle`] before it plants P12.
+    /// U6: opens with the next epoch, ignoring the busy bit. Without a preceding [`WaitIdle`], this is bug P12.
     Open,
     /// P2: opens with the same epoch.
     OpenSameEpoch,
@@ -122,7 +122,7 @@ impl Checker {
     }
 }
 
-impl User for Checker {
+impl UserSpace for Checker {
     fn next(&self) -> Option<&(impl Debug + ?Sized)> {
         self.script.last()
     }

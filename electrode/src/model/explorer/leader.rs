@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 use super::super::tests::{self, EPOCH};
 use super::super::{Kernel, Outcome, Plants, Round, Run};
-use super::{Coverage, User, World, assert_caught, explore};
+use super::{Coverage, UserSpace, World, assert_caught, explore};
 use crate::abi::Verdict;
 use crate::types::{OpNumber, ReplicaSet};
 use crate::wire;
@@ -45,7 +45,7 @@ struct Checker {
     completed: BTreeMap<u64, u32>,
 }
 
-impl User for Checker {
+impl UserSpace for Checker {
     fn next(&self) -> Option<&(impl Debug + ?Sized)> {
         self.script.last()
     }

@@ -20,7 +20,7 @@ use crate::abi::Verdict;
 use crate::types::OpNumber;
 
 /// A script for user space, with the invariants to check.
-pub(super) trait User: Clone + Hash {
+pub(super) trait UserSpace: Clone + Hash {
     /// Returns the next step, or `None` at the end of the script.
     fn next(&self) -> Option<&(impl Debug + ?Sized)>;
     /// Returns whether the next step is enabled.
@@ -54,7 +54,7 @@ pub(super) struct Coverage {
     pub(super) verdicts: HashSet<Verdict>,
 }
 
-impl<U: User> World<U> {
+impl<U: UserSpace> World<U> {
     /// Creates a world with one CPU per frame.
     pub(super) fn new(kernel: Kernel, frames: &[Vec<u8>], user: U) -> Self {
         let queues: Vec<_> = frames.iter().map(std::slice::from_ref).collect();
@@ -81,7 +81,7 @@ impl<U: User> World<U> {
     }
 
     fn step_run(&mut self, cpu: usize, covered: &mut Coverage) -> Result<(), String> {
-        let mut run = self.cpus[cpu].run.take().expect("alive");
+        let mut run = self.cpus[cpu].run.take().expect("the CPU has a running program");
         match run.step(&mut self.kernel) {
             Step::Continue => self.cpus[cpu].run = Some(run),
             Step::Done(outcome) => {
@@ -114,7 +114,7 @@ fn read_logged(kernel: &Kernel, view: u64, first: OpNumber) -> Result<&[u8], Str
 }
 
 /// Explores all interleavings. `Err` is the trace of a violation, with one step per line.
-pub(super) fn explore<U: User>(world: World<U>, covered: &mut Coverage) -> Result<(), String> {
+pub(super) fn explore<U: UserSpace>(world: World<U>, covered: &mut Coverage) -> Result<(), String> {
     let mut visited = HashSet::new();
     walk(world, &mut visited, covered).map_err(|mut trace| {
         trace.reverse();
@@ -122,7 +122,7 @@ pub(super) fn explore<U: User>(world: World<U>, covered: &mut Coverage) -> Resul
     })
 }
 
-fn walk<U: User>(
+fn walk<U: UserSpace>(
     world: World<U>,
     visited: &mut HashSet<u64>,
     covered: &mut Coverage,

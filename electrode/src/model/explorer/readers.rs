@@ -6,7 +6,7 @@ use std::fmt::Debug;
 
 use super::super::tests::{self, LEADER};
 use super::super::{Action, Kernel, Outcome, Params, Run};
-use super::{Coverage, User, World, explore};
+use super::{Coverage, UserSpace, World, explore};
 use crate::abi::Verdict;
 use crate::read_cache::{CacheEntry, ClientHash, Query, RESPONSE_HEADER_BYTES, slots};
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
@@ -69,7 +69,7 @@ fn write(kernel: &mut Kernel, version: Option<u64>) {
         version.and_then(|version| CacheEntry::new(0, &query, &response(version)));
 }
 
-impl User for Checker {
+impl UserSpace for Checker {
     fn next(&self) -> Option<&(impl Debug + ?Sized)> {
         self.script.last()
     }
@@ -80,7 +80,7 @@ impl User for Checker {
 
     fn step(&mut self, kernel: &mut Kernel) -> Result<(), String> {
         let gate = kernel.gate();
-        match self.script.pop().expect("it was ready") {
+        match self.script.pop().expect("the script has a next step") {
             Write(version) => write(kernel, Some(version)),
             Clear => write(kernel, None),
             Reveal(version) => self.known = version,
@@ -102,7 +102,7 @@ impl User for Checker {
     fn on_outcome(&mut self, run: &Run, outcome: &Outcome) -> Result<(), String> {
         let (known, had_left_view) = self.on_arrival[run.cpu() as usize];
         if let Action::Reply(frame) = &outcome.action {
-            let (header, response) = wire::parse(&frame[42..]).expect("it is well-formed");
+            let (header, response) = wire::parse(&frame[42..]).expect("the reply is well-formed");
             let (view, last) = (header.view.get(), header.last.get());
             let is_stale = match outcome.verdict {
                 // In a batch's response, every second word is a value.

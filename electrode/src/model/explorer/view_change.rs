@@ -8,7 +8,7 @@ use std::fmt::Debug;
 
 use super::super::tests::{self, EPOCH};
 use super::super::{Action, Kernel, Outcome, Plants, Round, Run};
-use super::{Coverage, User, World, assert_caught, explore, read_logged};
+use super::{Coverage, UserSpace, World, assert_caught, explore, read_logged};
 use crate::abi::Verdict;
 use crate::rules;
 use crate::types::{OpNumber, ReplicaId, ReplicaSet};
@@ -135,7 +135,7 @@ impl Checker {
     }
 }
 
-impl User for Checker {
+impl UserSpace for Checker {
     fn next(&self) -> Option<&(impl Debug + ?Sized)> {
         self.script.last()
     }

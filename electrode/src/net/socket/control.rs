@@ -2,6 +2,9 @@
 
 use std::os::fd::RawFd;
 
+#[doc(hidden)]
+pub use crate::compat::udp_offload::*;
+
 /// Room for a control message with one number.
 const CONTROL_BYTES: usize = 24;
 

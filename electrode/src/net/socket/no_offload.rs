@@ -2,6 +2,9 @@
 
 use std::os::fd::RawFd;
 
+#[doc(hidden)]
+pub use crate::compat::udp_offload::*;
+
 /// No control messages are exchanged.
 #[derive(Copy, Clone, Default)]
 pub struct Control(());

@@ -22,7 +22,8 @@ const GSO_SEGMENTS_MAX: usize = 64;
 pub(super) enum GsoGroup {
     None,
     Messages,
-    /// Only those of the batch that starts at this arena offset, because the egress program reads only the first header.
+    /// The batch that starts at this arena offset. It takes no other datagrams, because the egress program
+    /// reads only the first header.
     Batch(usize),
 }
 

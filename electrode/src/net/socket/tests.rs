@@ -2,17 +2,19 @@
 
 use super::*;
 
-fn pair(bind: &str, calls: Calls) -> (BatchSocket, BatchSocket) {
+fn pair(bind: &str, mode: SyscallMode) -> (BatchSocket, BatchSocket) {
     let addr = bind.parse().unwrap();
-    (BatchSocket::bind(addr, calls).unwrap(), BatchSocket::bind(addr, calls).unwrap())
+    (BatchSocket::bind(addr, mode).unwrap(), BatchSocket::bind(addr, mode).unwrap())
 }
 
 #[test]
 fn datagrams_arrive_in_order_with_their_source() {
-    for (bind, calls) in
-        [("127.0.0.1:0", Calls::Batched), ("127.0.0.1:0", Calls::Single), ("[::1]:0", Calls::Batched)]
-    {
-        let (mut a, mut b) = pair(bind, calls);
+    for (bind, mode) in [
+        ("127.0.0.1:0", SyscallMode::Batched),
+        ("127.0.0.1:0", SyscallMode::Single),
+        ("[::1]:0", SyscallMode::Batched),
+    ] {
+        let (mut a, mut b) = pair(bind, mode);
         let to = b.local_addr().unwrap();
         for i in 0..100u8 {
             let staged = a.stage(&[&[i], b"payload"]);
@@ -31,13 +33,13 @@ fn datagrams_arrive_in_order_with_their_source() {
         }
         assert_eq!(a.stats().sent, 100);
         let calls_made = a.stats().syscalls;
-        assert_eq!(calls_made, if calls == Calls::Single || PORTABLE { 100 } else { 2 });
+        assert_eq!(calls_made, if mode == SyscallMode::Single || PORTABLE { 100 } else { 2 });
     }
 }
 
 #[test]
 fn refused_datagram_is_counted_and_skipped() {
-    let (mut a, mut b) = pair("127.0.0.1:0", Calls::Batched);
+    let (mut a, mut b) = pair("127.0.0.1:0", SyscallMode::Batched);
     let good = a.stage(&[b"x"]);
     let huge = a.stage(&[&[0; 70_000]]);
     let to = b.local_addr().unwrap();
@@ -51,7 +53,7 @@ fn refused_datagram_is_counted_and_skipped() {
 
 #[test]
 fn oversized_datagram_reads_as_empty() {
-    let (mut a, mut b) = pair("127.0.0.1:0", Calls::Batched);
+    let (mut a, mut b) = pair("127.0.0.1:0", SyscallMode::Batched);
     let large = a.stage(&[&[0; 9001]]);
     a.queue(&large, b.local_addr().unwrap());
     a.flush().unwrap();
@@ -87,7 +89,7 @@ fn queue_batchable(socket: &mut BatchSocket, to: SocketAddr, lengths: &[usize]) 
 #[cfg(not(portable))]
 #[test]
 fn equal_lengths_form_gso_batch() {
-    let (mut a, b) = pair("127.0.0.1:0", Calls::Batched);
+    let (mut a, b) = pair("127.0.0.1:0", SyscallMode::Batched);
     enable_option(&b, libc::SOL_UDP, libc::UDP_GRO);
     let to = b.local_addr().unwrap();
     // A shorter datagram ends its batch, a longer one starts the next, and an empty one is sent alone.
@@ -103,8 +105,8 @@ fn equal_lengths_form_gso_batch() {
 #[test]
 fn gso_batch_is_segmented_without_gro() {
     for bind in ["127.0.0.1:0", "[::1]:0"] {
-        let (mut a, mut b) = pair(bind, Calls::Batched);
-        let (_, mut c) = pair(bind, Calls::Batched);
+        let (mut a, mut b) = pair(bind, SyscallMode::Batched);
+        let (_, mut c) = pair(bind, SyscallMode::Batched);
         let lengths = [[200; 150].as_slice(), &[1400; 100], &[3]].concat();
         queue_batchable(&mut a, b.local_addr().unwrap(), &lengths);
         queue_batchable(&mut a, c.local_addr().unwrap(), &[70, 70]);
@@ -128,7 +130,7 @@ fn gso_batch_is_segmented_without_gro() {
 #[cfg(not(portable))]
 #[test]
 fn refused_gso_falls_back_to_single_datagrams() {
-    let (mut a, mut b) = pair("127.0.0.1:0", Calls::Batched);
+    let (mut a, mut b) = pair("127.0.0.1:0", SyscallMode::Batched);
     // The kernel refuses GSO without checksums.
     enable_option(&a, libc::SOL_SOCKET, libc::SO_NO_CHECK);
     let to = b.local_addr().unwrap();
@@ -138,14 +140,15 @@ fn refused_gso_falls_back_to_single_datagrams() {
         assert_eq!(b.receive().unwrap().datagrams, 20);
         assert_eq!(b.datagram(19).0, [19; 9]);
     }
+    // `parted` counts GSO batches that fell back to single datagrams.
     assert_eq!((a.stats().sent, a.stats().send_failed, a.stats().parted), (40, 0, 1));
-    assert_eq!(a.stats().syscalls, 3, "it is not tried again at once");
+    assert_eq!(a.stats().syscalls, 3, "GSO is not retried immediately");
 }
 
 /// Sends batches to an invalid address and a valid one, and checks that the valid one still gets GSO.
 #[cfg(not(portable))]
 fn send_with_invalid(invalid: SocketAddr) -> SocketStats {
-    let (mut a, b) = pair("127.0.0.1:0", Calls::Batched);
+    let (mut a, b) = pair("127.0.0.1:0", SyscallMode::Batched);
     enable_option(&b, libc::SOL_UDP, libc::UDP_GRO);
     let to = b.local_addr().unwrap();
     for _ in 0..2 {
@@ -172,7 +175,7 @@ fn invalid_destination_does_not_disable_gso() {
 #[test]
 fn gro_batch_is_split_into_datagrams() {
     for bind in ["127.0.0.1:0", "[::1]:0"] {
-        let (mut a, mut b) = pair(bind, Calls::Batched);
+        let (mut a, mut b) = pair(bind, SyscallMode::Batched);
         b.enable_gro();
         let to = b.local_addr().unwrap();
         let lengths = [200, 200, 200, 70, 9, 0, 30];
@@ -190,7 +193,7 @@ fn gro_batch_is_split_into_datagrams() {
 #[cfg(not(portable))]
 #[test]
 fn more_is_set_only_when_ring_is_full() {
-    let (mut a, mut b) = pair("127.0.0.1:0", Calls::Batched);
+    let (mut a, mut b) = pair("127.0.0.1:0", SyscallMode::Batched);
     b.enable_gro();
     let to = b.local_addr().unwrap();
     queue_batchable(&mut a, to, &[60; 100]);
@@ -211,7 +214,7 @@ fn more_is_set_only_when_ring_is_full() {
 
 #[test]
 fn oversized_gro_segments_read_as_empty() {
-    let (mut a, mut b) = pair("127.0.0.1:0", Calls::Batched);
+    let (mut a, mut b) = pair("127.0.0.1:0", SyscallMode::Batched);
     b.enable_gro();
     let to = b.local_addr().unwrap();
     queue_batchable(&mut a, to, &[9001, 9001, 9001, 100]);

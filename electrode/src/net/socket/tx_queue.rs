@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::os::fd::RawFd;
 
 use super::outbox::Outbox;
-use super::{Calls, SocketStats};
+use super::{SocketStats, SyscallMode};
 
 pub(super) struct TxQueue {
     pub outbox: Outbox,
@@ -20,14 +20,14 @@ impl TxQueue {
     }
 
     /// Sends all queued datagrams, as described at [`BatchSocket::flush`](super::BatchSocket::flush).
-    pub fn send(&mut self, fd: RawFd, calls: Calls) -> io::Result<()> {
-        let calls = if crate::sys::PORTABLE { Calls::Single } else { calls };
+    pub fn send(&mut self, fd: RawFd, syscall_mode: SyscallMode) -> io::Result<()> {
+        let syscall_mode = if crate::sys::PORTABLE { SyscallMode::Single } else { syscall_mode };
         let mut at = 0;
         let mut waited = false;
         while at < self.outbox.len() {
-            let result = match calls {
-                Calls::Batched => self.outbox.send_batch(fd, at),
-                Calls::Single => self.outbox.send_one(fd, at),
+            let result = match syscall_mode {
+                SyscallMode::Batched => self.outbox.send_batch(fd, at),
+                SyscallMode::Single => self.outbox.send_one(fd, at),
             };
             self.stats.syscalls += 1;
             match result {
@@ -43,13 +43,14 @@ impl TxQueue {
                     poll_writable(fd);
                 }
                 Err(e) if matches!(e.raw_os_error(), Some(libc::EBADF | libc::ENOTSOCK)) => return Err(e),
-                Err(e) if calls == Calls::Batched && self.outbox.retry_without_gso(at, &e) => {
+                Err(e) if syscall_mode == SyscallMode::Batched && self.outbox.retry_without_gso(at, &e) => {
                     self.stats.parted += 1
                 }
                 // A GSO batch has one destination, so it fails as a whole.
                 Err(e) => {
                     self.refused.extend(refusal(&e).map(|error| (self.outbox.address(at), error)));
-                    let lost = if calls == Calls::Batched { self.outbox.batch_len(at) } else { 1 };
+                    let lost =
+                        if syscall_mode == SyscallMode::Batched { self.outbox.batch_len(at) } else { 1 };
                     at += lost;
                     self.stats.send_failed += lost as u64;
                 }
@@ -61,6 +62,7 @@ impl TxQueue {
 
     /// Moves the counters and errors of `other` into this queue.
     pub fn absorb(&mut self, other: &mut Self) {
+        // `parted` counts GSO fallbacks, and `sent_beside` the datagrams that the TX thread sent.
         let SocketStats { syscalls, sent, send_failed, parted, sent_beside, .. } =
             std::mem::take(&mut other.stats);
         self.stats.syscalls += syscalls;

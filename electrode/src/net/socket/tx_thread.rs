@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use socket2::Socket;
 
-use super::Calls;
+use super::SyscallMode;
 use super::tx_queue::TxQueue;
 
 /// How long the thread busy-polls after a flush. Waking it takes longer than sending.
@@ -34,12 +34,13 @@ pub(super) struct TxThread {
 }
 
 impl TxThread {
-    pub fn start(socket: Socket, calls: Calls) -> io::Result<Self> {
+    pub fn start(socket: Socket, syscall_mode: SyscallMode) -> io::Result<Self> {
         let [notified, ready, stop] = Default::default();
         let shared = Arc::new(Shared { queue: Mutex::new(TxQueue::new()), notified, ready, stop });
         let thread_shared = Arc::clone(&shared);
-        let thread =
-            thread::Builder::new().name("courier".into()).spawn(move || thread_shared.run(&socket, calls))?;
+        let thread = thread::Builder::new()
+            .name("courier".into())
+            .spawn(move || thread_shared.run(&socket, syscall_mode))?;
         Ok(Self { shared, thread: Some(thread) })
     }
 
@@ -55,17 +56,22 @@ impl TxThread {
     }
 
     /// Sends both queues, and collects their counters and errors in `own`.
-    pub fn send_parallel(&self, socket: &Socket, calls: Calls, own: &mut TxQueue) -> io::Result<()> {
+    pub fn send_parallel(
+        &self,
+        socket: &Socket,
+        syscall_mode: SyscallMode,
+        own: &mut TxQueue,
+    ) -> io::Result<()> {
         if self.queue().outbox.is_empty() {
-            return own.send(socket.as_raw_fd(), calls);
+            return own.send(socket.as_raw_fd(), syscall_mode);
         }
         self.shared.ready.store(true, Ordering::Relaxed);
         self.notify();
-        let sent = own.send(socket.as_raw_fd(), calls);
+        let sent = own.send(socket.as_raw_fd(), syscall_mode);
         let mut other = self.queue();
         self.shared.ready.store(false, Ordering::Relaxed);
         // The queue is empty by now, unless the TX thread has not run or found the socket broken.
-        let sent = other.send(socket.as_raw_fd(), calls).and(sent);
+        let sent = other.send(socket.as_raw_fd(), syscall_mode).and(sent);
         own.absorb(&mut other);
         sent
     }
@@ -86,7 +92,7 @@ impl Drop for TxThread {
 }
 
 impl Shared {
-    fn run(&self, socket: &Socket, calls: Calls) {
+    fn run(&self, socket: &Socket, syscall_mode: SyscallMode) {
         let mut notified_at = None::<Instant>;
         while !self.stop.load(Ordering::Relaxed) {
             if self.notified.swap(false, Ordering::Acquire) {
@@ -94,7 +100,8 @@ impl Shared {
                     && self.ready.load(Ordering::Relaxed)
                 {
                     // An error leaves the queue intact, so the flushing thread gets the same error.
-                    let _ = queue.send(socket.as_raw_fd(), calls);
+                    let _ = queue.send(socket.as_raw_fd(), syscall_mode);
+                    // Attribute these datagrams to the TX thread.
                     queue.stats.sent_beside = queue.stats.sent;
                 }
                 notified_at = Some(Instant::now());

@@ -18,7 +18,7 @@ fn key(id: u32) -> Key {
     if id == 1 { key } else { key.with_encryption() }
 }
 
-fn with(backend: Backend, id: u32) -> impl Fn(&mut EndpointConfig) {
+fn configure(backend: Backend, id: u32) -> impl Fn(&mut EndpointConfig) {
     move |config| (config.backend, config.keys) = (backend, Some(Keys::new(key(id))))
 }
 
@@ -30,7 +30,7 @@ fn no_plaintext_on_the_wire() {
     {
         let fabric = fabric(3, Family::V4);
         let capture = Capture::new(fabric.host(1).netns(), "eth0", Tap::Wire);
-        let mut endpoints = group(&fabric, 3, with(backend, id));
+        let mut endpoints = group(&fabric, 3, configure(backend, id));
         endpoints[0].set_gso(true);
         let full = PAYLOAD_BYTES_MAX - PREPARE_OVERHEAD_BYTES;
         commit_together(&mut endpoints, &[full, full - 100, full, 0]);
@@ -59,8 +59,8 @@ fn no_plaintext_on_the_wire() {
 
 /// A follower whose kernel has acknowledged one op under each of the keys 1 and 2.
 fn follower_with_undrained_ops(fabric: &Fabric, logs: Option<&BpfFs>) -> Endpoint {
-    let mut leader = open(fabric, 2, 0, &with(Backend::Udp(UdpSend::Mmsg), 1));
-    let mut follower = open(fabric, 2, 1, &with(Backend::Ebpf, 1));
+    let mut leader = open(fabric, 2, 0, &configure(Backend::Udp(UdpSend::Mmsg), 1));
+    let mut follower = open(fabric, 2, 1, &configure(Backend::Ebpf, 1));
     logs.inspect(|logs| follower.pin_log(&logs.path().join("log")).unwrap());
     follower.set_keys(&Keys::new(key(1)).with(key(2)).unwrap()).unwrap();
     leader.gate().lead(View(0), OpNumber(0)).unwrap();
@@ -106,7 +106,7 @@ fn undecryptable_op_prevents_voting() {
     require!(root);
     let fabric = fabric(2, Family::V4);
     let leader = MockPeer::new(&fabric, 0).with_keys(&Keys::new(key(2)));
-    let mut follower = open_follower(&fabric, 2, &with(Backend::Ebpf, 2));
+    let mut follower = open_follower(&fabric, 2, &configure(Backend::Ebpf, 2));
     leader.prepare(follower.local_addr(), &Prepare { leader_epoch: 0x8001, ..Prepare::op(1) });
     assert_eq!(leader.acks_up_to(1), [1]);
     for _ in 0..2 {

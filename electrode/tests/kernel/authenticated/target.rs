@@ -96,9 +96,10 @@ impl<'f> Target<'f> {
         if self.path == RxPath::UserSpace {
             return stats.malformed + stats.refused.iter().map(|(_, n)| n).sum::<u64>();
         }
-        let others = [Verdict::PassForeign, Verdict::Rang];
+        let ignored = [Verdict::PassForeign, Verdict::Rang];
         let relevant = |(verdict, _): &&(Verdict, u64)| {
-            !others.contains(verdict) && !(Verdict::Carrier..=Verdict::Rang).contains(verdict)
+            // The range covers the counters of broadcast templates, their copies and doorbells.
+            !ignored.contains(verdict) && !(Verdict::Carrier..=Verdict::Rang).contains(verdict)
         };
         stats.kernel.iter().filter(relevant).map(|(_, n)| n).sum()
     }

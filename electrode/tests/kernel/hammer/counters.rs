@@ -9,7 +9,8 @@ use libbpf_rs::{MapCore, MapFlags, MapHandle};
 /// The counters of the one endpoint that is open on a host.
 pub struct Counters(MapHandle);
 
-/// Each incoming packet gets exactly one of these verdicts.
+/// Excludes the counters of doorbells, broadcast templates and their copies. Each incoming packet gets
+/// exactly one of the other verdicts.
 fn is_ingress(verdict: Verdict) -> bool {
     !matches!(verdict, Verdict::Rang)
         && !verdict.name().starts_with("carrier")

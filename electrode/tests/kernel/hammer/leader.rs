@@ -65,10 +65,10 @@ impl Load<'_> {
         let port = Port::new(self.fabric, 0, &self.sent);
         for number in 0.. {
             let Some(Burst { epoch, first }) = self.burst(number) else { return };
-            let mine = |op: u64, member: u64| (op + member + number as u64) % CPUS as u64 == cpu as u64;
+            let is_own_ack = |op: u64, member: u64| (op + member + number as u64) % CPUS as u64 == cpu as u64;
             let acks = (first..first + ROUNDS)
                 .flat_map(|op| (1..=PEERS).map(move |member| (op, member)))
-                .filter(|(op, member)| mine(*op, *member));
+                .filter(|(op, member)| is_own_ack(*op, *member));
             let frames: Vec<_> = acks
                 .map(|(op, member)| {
                     let prepare = Prepare { leader_epoch: epoch.0, ..Prepare::op(op) };
@@ -112,7 +112,7 @@ struct StopSenders<'a, 'f>(&'a Load<'f>);
 impl Drop for StopSenders<'_, '_> {
     fn drop(&mut self) {
         // Holding the lock prevents a lost wake-up.
-        let _waves = self.0.bursts.lock();
+        let _lock = self.0.bursts.lock();
         self.0.stop.store(true, Ordering::SeqCst);
         self.0.changed.notify_all();
     }
@@ -179,7 +179,7 @@ impl Driver<'_> {
     fn settle(&mut self) {
         let started = Instant::now();
         while !self.load.all_sent() {
-            assert!(started.elapsed() < DEADLINE, "acks do not leave: {:?}", self.leader.stats());
+            assert!(started.elapsed() < DEADLINE, "acks were not sent: {:?}", self.leader.stats());
             std::thread::park_timeout(Duration::from_millis(10));
         }
         self.until("acks are processed", |driver| {
@@ -235,7 +235,7 @@ impl Driver<'_> {
         let old = self.broadcast();
         let sent = self.load.sent.load(Ordering::SeqCst);
         self.load.launch(old);
-        self.until("acks leave", |driver| driver.load.sent.load(Ordering::SeqCst) >= sent + acks);
+        self.until("acks are sent", |driver| driver.load.sent.load(Ordering::SeqCst) >= sent + acks);
         self.leader.gate().freeze(&mut |_| {}).unwrap();
         self.lead();
         let new = self.broadcast();
@@ -296,7 +296,7 @@ pub fn hammer(hook: Hook, time: Duration) {
         let counted = [DropVote, DropQuorumQuiet, PassQuorum, DropVoteRepeated];
         driver.counters.assert_parallel(CPUS, &counted);
         let count = |verdict| driver.counters.count(&[verdict]);
-        assert!(count(DropVoteStale) > 0, "no ack met the slot of another round");
+        assert!(count(DropVoteStale) > 0, "no stale ack hit a reused slot");
         println!(
             "{hook:?}: {} acks, {epochs} epochs, {} stale, {} frozen",
             load.sent.load(Ordering::SeqCst),

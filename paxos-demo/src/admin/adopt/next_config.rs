@@ -6,9 +6,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use electrode::types::ReplicaId;
+use electrode_replica::ClusterConfig;
 use electrode_replica::Group;
 use electrode_replica::core::Voters;
-use electrode_replica::node::config::ClusterConfig;
 use electrode_replica::wire::address::MemberAddresses;
 use tempfile::NamedTempFile;
 use toml_edit::{ArrayOfTables, DocumentMut, Table, value};

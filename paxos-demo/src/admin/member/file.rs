@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
-use electrode_replica::node::config::ClusterConfig;
+use electrode_replica::ClusterConfig;
 use toml_edit::{DocumentMut, Table, Value, value};
 
 /// Atomically writes `addresses` into the file from which `config` was loaded.
@@ -16,7 +16,8 @@ pub(super) fn save(path: &Path, config: &ClusterConfig, addresses: &[SocketAddr]
     let old = path.metadata()?;
     new.write_all(text.as_bytes())?;
     fchown(new.as_file(), Some(old.uid()), None)?;
-    // The owner need not be in the file's group. The group that the new file has then gets no more access than others had.
+    // This fails if the owner is not in the file's Unix group. The new file's group then gets only the old
+    // permissions for "other".
     let keeps_group = fchown(new.as_file(), None, Some(old.gid())).is_ok();
     let mode = if keeps_group { old.mode() } else { old.mode() & !0o070 | (old.mode() & 0o007) << 3 };
     new.as_file().set_permissions(PermissionsExt::from_mode(mode))?;

@@ -71,20 +71,20 @@ fn variants(args: &BenchArgs, setting: &Setting) -> Vec<(BackendChoice, OffloadC
     let settings =
         vary(settings, &optional(&args.leader_threads), |s, threads| s.two_threads = threads == Some(2));
     let backends = || args.backends.iter().flat_map(|backend| offloads(args, *backend));
-    let each = |setting| backends().map(move |(backend, offloads)| (backend, offloads, setting));
-    distinct(settings.into_iter().flat_map(each))
+    let with_backends = |setting| backends().map(move |(backend, offloads)| (backend, offloads, setting));
+    distinct(settings.into_iter().flat_map(with_backends))
 }
 
 /// Returns the backend with the requested offloads, and with each single one for `--each-offload`.
 fn offloads(args: &BenchArgs, backend: BackendChoice) -> Vec<(BackendChoice, OffloadChoice)> {
     let none = OffloadChoice::NONE;
-    let alone = [
+    let single_offloads = [
         OffloadChoice { broadcast: true, ..none },
         OffloadChoice { fast_ack: true, ..none },
         OffloadChoice { quorum: true, ..none },
     ];
-    let each = if args.each_offload && backend == BackendChoice::Ebpf { &alone[..] } else { &[] };
-    each.iter().copied().chain([args.fast_path.offloads]).map(|offloads| (backend, offloads)).collect()
+    let extra = if args.each_offload && backend == BackendChoice::Ebpf { &single_offloads[..] } else { &[] };
+    extra.iter().copied().chain([args.fast_path.offloads]).map(|offloads| (backend, offloads)).collect()
 }
 
 /// Removes duplicates and preserves the order.

@@ -215,7 +215,7 @@ fn colours<S: AsRef<str>>(names: &[S]) -> Vec<usize> {
 /// Describes the setting, without the `varied` parameter.
 fn describe_setting(setting: &Setting, varied: &str) -> String {
     let Setting { replicas, clients, rate_rps, payload_bytes, batch, durability, .. } = setting;
-    let Setting { authentication, log_slots, reads, no_leases, no_kernel_reads, apart, .. } = setting;
+    let Setting { authentication, log_slots, reads, no_leases, no_kernel_reads, apart: no_gso, .. } = setting;
     let mut parts = Vec::new();
     if varied != REPLICAS.label {
         parts.push(format!("{replicas} replicas"));
@@ -235,7 +235,7 @@ fn describe_setting(setting: &Setting, varied: &str) -> String {
     parts.extend(reads.map(|percent| format!("{percent} % reads")));
     parts.extend(setting.keys.map(|keys| keys.to_string()));
     parts.extend(no_leases.then(|| "no leases".to_owned()));
-    parts.extend(apart.then(|| "no client GSO".to_owned()));
+    parts.extend(no_gso.then(|| "no client GSO".to_owned()));
     parts.extend(setting.generators.map(|count| format!("{count} generators")));
     parts.extend(no_kernel_reads.then(|| "no kernel reads".to_owned()));
     parts.extend(setting.two_threads.then(|| "two threads".to_owned()));
@@ -309,8 +309,10 @@ fn latency_by_throughput(reports: &[Report], replicas: usize) -> Option<Plot> {
 
 /// Draws the throughput with each single offload and with all of them, as the paper does.
 fn offloads(runs: &[Run]) -> Option<Plot> {
-    let alone = series(runs).into_iter().find(|data| data.backend == "ebpf" && data.offloads.len() == 1)?;
-    let compared: Vec<_> = series(runs).into_iter().filter(|data| data.setting == alone.setting).collect();
+    let single_offload =
+        series(runs).into_iter().find(|data| data.backend == "ebpf" && data.offloads.len() == 1)?;
+    let compared: Vec<_> =
+        series(runs).into_iter().filter(|data| data.setting == single_offload.setting).collect();
     let names: Vec<String> = compared.iter().map(Series::name).collect();
     let bars: Vec<Bar> = compared
         .iter()
@@ -319,7 +321,8 @@ fn offloads(runs: &[Run]) -> Option<Plot> {
             Some(Bar { name: data.name(), colour, point: point(data, runs, 0.0, THROUGHPUT)? })
         })
         .collect();
-    (bars.len() > 1).then(|| Plot::bars(describe_setting(&alone.setting, "offloads"), "requests/s", bars))
+    (bars.len() > 1)
+        .then(|| Plot::bars(describe_setting(&single_offload.setting, "offloads"), "requests/s", bars))
 }
 
 #[cfg(test)]

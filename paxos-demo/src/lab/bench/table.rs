@@ -39,7 +39,7 @@ pub fn comparison(report: &Report) -> Table {
 fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<(&'static str, String)> {
     let setting = series.setting;
     let Setting { replicas, clients, rate_rps, payload_bytes, batch, durability, .. } = setting;
-    let Setting { authentication, log_slots, reads, no_leases, no_kernel_reads, apart, .. } = setting;
+    let Setting { authentication, log_slots, reads, no_leases, no_kernel_reads, apart: no_gso, .. } = setting;
     // Hide a parameter that has its default value in every row.
     let unless_all = |is_default: fn(&Setting) -> bool, text: String| {
         if settings.iter().all(is_default) { String::new() } else { text }
@@ -79,7 +79,7 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<(&'sta
             "kernel reads",
             unless_all(|s| !s.no_kernel_reads, if no_kernel_reads { "off" } else { "on" }.to_owned()),
         ),
-        ("sent", unless_all(|s| !s.apart, if apart { "apart" } else { "joined" }.to_owned())),
+        ("sent", unless_all(|s| !s.apart, if no_gso { "apart" } else { "joined" }.to_owned())),
         ("generators", setting.generators.map_or_else(String::new, |count| count.to_string())),
         ("leader threads", unless_all(|s| !s.two_threads, (1 + u8::from(setting.two_threads)).to_string())),
         ("backend", series.name()),

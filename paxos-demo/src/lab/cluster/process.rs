@@ -183,7 +183,7 @@ mod tests {
     fn log_refuses_links_and_fifos() {
         let dir = tempfile::tempdir().unwrap();
         let [file, link, hard_link, fifo] =
-            ["file", "link", "twin", "fifo"].map(|name| dir.path().join(name));
+            ["file", "link", "hard-link", "fifo"].map(|name| dir.path().join(name));
         drop(log_file(&file).unwrap());
         log_file(&file).expect("the log of an earlier start");
         std::os::unix::fs::symlink(&file, &link).unwrap();

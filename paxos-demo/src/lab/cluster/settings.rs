@@ -8,7 +8,7 @@ use electrode::fabric::Fabric;
 use super::ClusterError;
 use super::ready::write_atomically;
 use crate::admin::network::{self, Network};
-use electrode_replica::node::config::ClusterConfig;
+use electrode_replica::ClusterConfig;
 use electrode_replica::storage::STATE_FILE;
 
 pub(super) const CONFIG_FILE: &str = "cluster.toml";

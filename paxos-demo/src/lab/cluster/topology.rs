@@ -102,7 +102,7 @@ pub(super) fn check_ports(first: u16, count: usize) -> Result<(), ClusterError> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use electrode_replica::node::config::ClusterConfig;
+    use electrode_replica::ClusterConfig;
 
     #[test]
     fn ephemeral_ports_are_avoided() {

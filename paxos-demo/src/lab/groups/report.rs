@@ -60,7 +60,7 @@ pub struct GroupsRun {
     pub latency_us: Latency,
     /// The whole machine's busy time per request.
     pub cpu_us_per_request: f64,
-    /// Program runs on other groups' packets (`pass_foreign`), per request.
+    /// Invocations of an eBPF program on other groups' packets (`pass_foreign`), per request.
     pub foreign_per_request: f64,
     /// View changes during the run, summed over the replicas.
     pub view_changes: u64,
@@ -77,7 +77,7 @@ pub struct Line {
     pub p50_us: f64,
     pub p99_us: f64,
     pub cpu_us_per_request: f64,
-    /// Program runs on other groups' packets, per request.
+    /// Invocations of an eBPF program on other groups' packets, per request.
     pub foreign_per_request: f64,
     /// View changes in all repeats. If there were any, the figures include failovers.
     pub view_changes: u64,
@@ -168,7 +168,7 @@ fn summarise(runs: &[GroupsRun]) -> Vec<Line> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use electrode_replica::node::config::Batching;
+    use electrode_replica::Batching;
 
     fn run(backend: &str, groups: u16, repeat: usize, rps: f64) -> GroupsRun {
         GroupsRun {

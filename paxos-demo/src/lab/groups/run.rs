@@ -17,7 +17,7 @@ use crate::lab::report::{Batch, Latency, round};
 use crate::lab::stop::Stop;
 use crate::lab::workload::{Load, Outcome};
 use crate::server::choices::BackendChoice;
-use electrode_replica::node::process::NodeStatus;
+use electrode_replica::client::node_status::NodeStatus;
 
 #[doc(hidden)]
 pub use crate::compat::renamed::groups_run::*;

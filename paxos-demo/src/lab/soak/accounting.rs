@@ -3,6 +3,9 @@
 //! The two sides of each equation use independent counters (kernel and user space, or sender and receiver),
 //! so an uncounted packet shows as a difference. Only counted losses may explain one, and only if fewer
 //! packets arrived than were sent.
+//!
+//! In the counters' names, `carrier` is a broadcast template, `carried` the copies that templates should
+//! produce, `heard` means received, `vote` is an ack, and `outside` is a non-member, such as a client.
 
 use serde::Serialize;
 
@@ -135,7 +138,7 @@ fn refused_templates(counts: &Counts) -> u64 {
 
 /// Returns the copies that the broadcast templates would have produced. Once a group has formed, each template goes to all peers.
 fn unsent_copies(templates: u64, members: usize) -> Term {
-    Term { name: "copies of refused carriers".to_owned(), count: templates * (members as u64 - 1) }
+    Term { name: "copies of refused templates".to_owned(), count: templates * (members as u64 - 1) }
 }
 
 /// Returns the equations among one replica's counters.
@@ -145,13 +148,13 @@ fn replica_equations(id: usize, counts: &Counts, members: usize) -> Vec<Equation
     let name = |what: &str| format!("replica {id}: {what}");
     let mut equations = vec![
         Equation::new(
-            name("what was queued was handed to the socket"),
+            name("every queued packet was handed to the socket"),
             [user(&SENT), user(&["carriers"])].concat(),
             user(&["carried", "sent", "send_failed"]),
             vec![],
         ),
         Equation::new(
-            name("what the socket gave was read"),
+            name("every received packet was classified"),
             user(&["received"]),
             [user(&RECEIVED), user(&["malformed"])].concat(),
             vec![],
@@ -169,25 +172,25 @@ fn replica_equations(id: usize, counts: &Counts, members: usize) -> Vec<Equation
     let passed: Vec<&str> = passed.into_iter().filter(|name| name.starts_with("pass_")).collect();
     equations.extend([
         Equation::new(
-            name("every carrier met the broadcast program"),
+            name("every template reached the broadcast program"),
             user(&["carriers"]),
             kernel(&["carrier"]),
             refused.clone(),
         ),
         Equation::new(
-            name("every lost carrier was refused by the socket"),
+            name("every lost template was refused by the socket"),
             user(&["carriers_lost"]),
             vec![],
             refused,
         ),
         Equation::new(
-            name("every carrier became its copies"),
+            name("every template was copied to its targets"),
             user(&["carried"]),
             kernel(&["clone_sent", "clone_failed", "clone_unresolved"]),
             unsent,
         ),
         Equation::new(
-            name("what the programs passed reached the socket"),
+            name("every passed packet reached the socket"),
             [kernel(&passed), kernel(&["pass_message"])].concat(),
             socket,
             kernel(&["pass_framing", "pass_hardware_address"]),
@@ -232,12 +235,12 @@ fn group_equations(members: &[Counts], switch_drops: u64) -> Vec<Equation> {
         lost_to_user.extend(kernel(&ANY_KIND));
     }
     let prepares = Equation::new(
-        "every Prepare and Commit was judged once by a follower",
+        "every Prepare and Commit got one verdict at a follower",
         user(&["sent_prepare", "sent_commit"]),
         from_leader,
         lost.clone(),
     );
-    let acks = Equation::new("every ack was judged once by the leader", acks_sent, acks, lost.clone());
+    let acks = Equation::new("every ack got one verdict at the leader", acks_sent, acks, lost.clone());
     let messages = Equation::new(
         "every message between members was read",
         user(&["sent_message"]),
@@ -246,8 +249,9 @@ fn group_equations(members: &[Counts], switch_drops: u64) -> Vec<Equation> {
     );
     // One counted loss explains only one packet, of whichever kind.
     let prepares_and_acks =
-        Equation::combine("no loss excuses a Prepare and an ack", &[&prepares, &acks], lost);
-    let all = Equation::combine("no loss excuses two packets", &[&prepares, &acks, &messages], lost_to_user);
+        Equation::combine("losses cover Prepares and acks together", &[&prepares, &acks], lost);
+    let all =
+        Equation::combine("losses cover all packets together", &[&prepares, &acks, &messages], lost_to_user);
     vec![prepares, acks, messages, prepares_and_acks, all]
 }
 

@@ -8,12 +8,12 @@ use crate::lab::bench::BenchError;
 use crate::lab::bench::run::{STATUS_TIMEOUT, check_counters};
 use crate::lab::cluster::Cluster;
 use crate::lab::stop::Stop;
-use electrode_replica::node::process::NodeStatus;
+use electrode_replica::client::node_status::NodeStatus;
 
 /// How long to retry. An idle leader sends twenty heartbeats per second, a poll takes a few milliseconds, and
 /// a replica on a busy machine may stall.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The counters that a status request and its response increment.
+/// The counters that a status request and its response increment. The last two count packets from and to non-members.
 const STATUS_COUNTERS: [&str; 4] = ["received", "sent", "heard_outside", "sent_outside"];
 
 /// One replica's counters.

@@ -28,11 +28,11 @@ pub fn find_leaks(id: usize, series: &Series, end: &Usage) -> Vec<String> {
     let mut findings = Vec::new();
     type Count = (&'static str, fn(&Usage) -> u64);
     let counts: [Count; 5] = [
-        ("descriptors", |h| h.descriptors),
-        ("threads", |h| h.threads),
-        ("BPF maps", |h| h.maps.len() as u64),
-        ("BPF programs", |h| h.programs.len() as u64),
-        ("BPF links", |h| h.links.len() as u64),
+        ("descriptors", |u| u.descriptors),
+        ("threads", |u| u.threads),
+        ("BPF maps", |u| u.maps.len() as u64),
+        ("BPF programs", |u| u.programs.len() as u64),
+        ("BPF links", |u| u.links.len() as u64),
     ];
     for (name, count) in counts {
         let mut warm: Vec<_> =
@@ -46,7 +46,7 @@ pub fn find_leaks(id: usize, series: &Series, end: &Usage) -> Vec<String> {
             ));
         }
     }
-    if memory_is_judged(series) {
+    if can_check_memory(series) {
         let rest: Vec<_> = series.iter().filter(|(at, _)| !warm(*at)).collect();
         let points: Vec<_> = rest.iter().map(|(at, usage)| (*at, usage.resident_kib as f64)).collect();
         let span = points.last().map_or(0.0, |last| last.0 - points[0].0);
@@ -62,7 +62,7 @@ pub fn find_leaks(id: usize, series: &Series, end: &Usage) -> Vec<String> {
 }
 
 /// Returns whether the samples span enough time to check memory growth.
-pub fn memory_is_judged(series: &Series) -> bool {
+pub fn can_check_memory(series: &Series) -> bool {
     series.last().is_some_and(|(duration, _)| *duration >= MEMORY_SECONDS_MIN)
 }
 
@@ -106,8 +106,11 @@ mod tests {
         let leaky = |second: u32| Usage { resident_kib: 50_000 + u64::from(second) * 6, ..flat() };
         let found = find_leaks(2, &series(600, leaky), &flat());
         assert!(found.len() == 1 && found[0].contains("replica 2: resident memory grew by 2"), "{found:?}");
-        assert!(find_leaks(2, &series(50, leaky), &flat()).is_empty(), "too short to say");
-        assert!(memory_is_judged(&series(60, leaky)) && !memory_is_judged(&series(59, leaky)));
+        assert!(
+            find_leaks(2, &series(50, leaky), &flat()).is_empty(),
+            "the run is too short to check memory"
+        );
+        assert!(can_check_memory(&series(60, leaky)) && !can_check_memory(&series(59, leaky)));
 
         let end = Usage { descriptors: 31, ..flat() };
         let found = find_leaks(1, &series(8, |_| flat()), &end);

@@ -106,7 +106,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub(super) async fn refuse_pipeline(&mut self) -> io::Result<()> {
         let (mut refused, mut written, mut is_flushed, mut is_open) = (0, 0, false, true);
         // The parser then skips all arguments instead of buffering them.
-        self.progress = Progress::of_arguments(0);
+        self.progress = Progress::with_argument_limit(0);
         loop {
             refused += self.skip_requests().map_err(io::Error::other)?;
             if self.read_ahead.take(&mut self.input, INPUT_BYTES) {
@@ -141,7 +141,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let mut count = 0;
         loop {
             if let Some(excess) = &mut self.excess {
-                let (length, is_complete) = excess.pass(&self.input)?;
+                let (length, is_complete) = excess.skip(&self.input)?;
                 self.input.advance(length);
                 if !is_complete {
                     return Ok(count);

@@ -92,7 +92,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.watched.record(result.is_ok());
         }
         let reply = result.unwrap_or_else(|refusal| Reply::Error(refusal.text(name, arguments)));
-        self.pipeline.answered(&reply, self.client.protocol);
+        self.pipeline.push_reply(&reply, self.client.protocol);
         // A transaction's reply can be large, and other connections may be waiting for the budget that it holds.
         if self.pipeline.is_full() || self.pipeline.holds_budget() {
             self.run_pipeline().await?;
@@ -114,7 +114,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     }
                     ("readonly" | "readwrite", Some(_)) => return Err(not_in_multi(name)),
                     ("readonly" | "readwrite", None) => self.local_reads = name == "readonly",
-                    (_, Some(transaction)) => return transaction.answered(reply),
+                    (_, Some(transaction)) => return transaction.push_reply(reply),
                     (_, None) => {}
                 }
                 Ok(reply)
@@ -148,7 +148,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     async fn refresh_status(&mut self, name: &str) {
         if self.client.wants_status(name) {
             let status = self.pipeline.status(self.client.replica()).await;
-            self.client.take_status(status);
+            self.client.set_status(status);
         }
         if name == "info" && self.client.status.is_some() {
             self.client.sizes = self.pipeline.sizes(self.client.replica()).await;
@@ -166,7 +166,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             ("watch", None) => self.watch(args).await?,
             ("watch", Some(_)) => return Err(not_in_multi(name)),
             ("unwatch", None) => self.watched = WatchState::default(),
-            ("unwatch", Some(transaction)) => return transaction.answered(Reply::OK),
+            ("unwatch", Some(transaction)) => return transaction.push_reply(Reply::OK),
             (_, transaction) => {
                 let without_multi =
                     || Refusal::formatted(format!("ERR {} without MULTI", name.to_ascii_uppercase()));

@@ -1,4 +1,4 @@
-//! Each worker thread keeps an interpreter, with the scripts that it has compiled.
+//! The Lua interpreter. Each worker thread keeps one, with the scripts that it has compiled.
 //!
 //! A script cannot leave anything in it: `prelude.lua` reports every access that could change shared state, and the interpreter is then
 //! discarded.
@@ -42,9 +42,9 @@ pub fn execute(
 ) -> mlua::Result<Result<Reply, Refusal>> {
     let mut interpreter = IDLE.take().map_or_else(Interpreter::new, Ok)?;
     interpreter.context.replace(Context { sandbox: std::mem::take(sandbox), budget: budget.clone() });
-    let called = interpreter.call(script, budget.clone());
+    let result = interpreter.call(script, budget.clone());
     *sandbox = std::mem::take(&mut interpreter.context.borrow_mut().sandbox);
-    let (reply, is_tainted) = called?;
+    let (reply, is_tainted) = result?;
     if !is_tainted
         && interpreter.lua.used_memory() <= IDLE_BYTES_MAX
         && interpreter.compiled.len() <= COMPILED_MAX
@@ -80,8 +80,8 @@ impl Interpreter {
             lua.set_hook(HookTriggers::new().every_nth_instruction(1), |_, _| Err(budget::abort_error()))?;
             Err(budget::abort_error())
         })?;
-        let (result, lacked_memory, is_tainted): (_, bool, bool) = entry.call((&*main, keys, arguments))?;
-        Ok(if lacked_memory { (Err(too_large()), true) } else { (from_lua(&result), is_tainted) })
+        let (result, out_of_memory, is_tainted): (_, bool, bool) = entry.call((&*main, keys, arguments))?;
+        Ok(if out_of_memory { (Err(too_large()), true) } else { (from_lua(&result), is_tainted) })
     }
 }
 

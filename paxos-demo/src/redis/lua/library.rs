@@ -102,8 +102,8 @@ fn call(
         b"clock" => call_typed(lua_args, |()| Ok(budget.seconds())),
         b"compile" => call_typed(lua_args, |source: LuaString| compile(lua, &source.as_bytes())),
         b"find" => call_typed(lua_args, |arguments| patterns::find(lua, budget, arguments)),
-        b"to json" => call_typed(lua_args, |(value, depth_max, any_number)| {
-            let options = json::Options { depth_max, allow_non_finite: any_number };
+        b"to json" => call_typed(lua_args, |(value, depth_max, allow_non_finite)| {
+            let options = json::Options { depth_max, allow_non_finite };
             lua.create_string(json::encode(&value, options).map_err(mlua::Error::runtime)?)
         }),
         b"from json" => call_typed(lua_args, |(text, depth_max)| {

@@ -29,7 +29,7 @@ pub struct Attempt {
     /// The keys that the client has watched with WATCH.
     pub watched: Watched,
     pub client: Presence,
-    pub since: Instant,
+    pub started: Instant,
     pub needs: Needs,
     pub conflicts: u32,
     /// The duration of the last round that ended in a conflict.
@@ -64,7 +64,7 @@ impl Attempt {
             runs_alone: !watched.is_empty(),
             watched,
             client,
-            since: Instant::now(),
+            started: Instant::now(),
             needs,
             conflicts: 0,
             last_duration: Duration::ZERO,
@@ -117,7 +117,7 @@ pub fn run_all(
     let mut seeds = seed.map(fastrand::Rng::with_seed);
     let mut verdicts = Vec::with_capacity(attempts.len());
     for attempt in attempts {
-        if attempt.client.has_left(start.saturating_duration_since(attempt.since)) {
+        if attempt.client.is_disconnected(start.saturating_duration_since(attempt.started)) {
             verdicts.push(Verdict::Failed(Refusal::Plain(
                 "TRYAGAIN the client has disconnected; nothing was applied",
             )));
@@ -163,11 +163,11 @@ mod tests {
     #[test]
     fn only_stalled_request_of_disconnected_client_is_skipped() {
         let (server, client) = UnixStream::pair().unwrap();
-        let writes = |since| {
+        let writes = |started| {
             let args: &[&[u8]] = &[b"k", b"v"];
             let steps = vec![Step::request(0, find("set", args).unwrap(), args)];
             let attempt = Attempt {
-                since,
+                started,
                 ..Attempt::new(steps, Watched::default(), Presence::new(server.as_raw_fd()))
             };
             !run_all(&[Arc::new(attempt)], Sandbox::default(), Some(1)).unwrap().effects.is_empty()

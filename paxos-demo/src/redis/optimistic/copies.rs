@@ -18,7 +18,7 @@ pub async fn fetch(pipeline: &mut Pipeline, keys: &[&[u8]]) -> Result<(KvStore, 
         let queries = chunk.iter().flat_map(|key| [Command::Get { key }, Command::ExpireTime { key }]);
         let queries: Vec<_> = std::iter::once(Command::Clock).chain(queries).collect();
         let result = pipeline.request_many(&queries).await?;
-        pipeline.written();
+        pipeline.release_budget();
         // Keys that did not fit the result are requested again.
         let (copied, value_bytes) = insert(&mut store, chunk, outcomes(&result)?)?;
         if copied == 0 && !chunk.is_empty() {

@@ -181,9 +181,9 @@ impl Round<'_> {
     /// Waits for the round's turn, and watches its keys.
     async fn begin(&mut self) -> Result<(Worker, BeginResult), Refusal> {
         self.has_version_3 = self.needs.op && self.scheduler.has_version_3(self.pipeline).await?;
-        let (workers, since) =
+        let (workers, started) =
             (if self.attempts[0].has_script { &SCRIPT_WORKERS } else { &COMMAND_WORKERS }, Instant::now());
-        let (mut position, mut last_progress) = (0, since);
+        let (mut position, mut last_progress) = (0, started);
         loop {
             let Ok(Ok(worker)) = timeout(WORKER_WAIT, workers.acquire()).await else {
                 return Err(Refusal::Plain(
@@ -207,7 +207,7 @@ impl Round<'_> {
             }
             // Each poll is an op, so the next one is timed for the expected turn. The first round ahead is half done on average.
             let expected = lock(&self.scheduler.hold_time).mul_f64((f64::from(ahead) - 0.5).max(0.0));
-            let pause = expected.max(since.elapsed() / 8).min(POLL_INTERVAL_MAX).saturating_sub(round_trip);
+            let pause = expected.max(started.elapsed() / 8).min(POLL_INTERVAL_MAX).saturating_sub(round_trip);
             if pause >= TIMER_MIN {
                 drop(worker);
                 sleep(pause).await;
@@ -232,7 +232,7 @@ impl Round<'_> {
         pipeline.share_with(attempts[1..].iter().map(|attempt| attempt.client.clone()).collect());
     }
 
-    /// The inner error is the number of rounds that have reserved a key earlier.
+    /// Sends the op that begins the round. The inner error is the number of rounds that reserved one of its keys earlier.
     async fn try_begin(
         &mut self,
         waited: Duration,

@@ -118,8 +118,8 @@ impl Replay {
         let history = self.history.get(key).map_or(&none[..], Vec::as_slice);
         // A read may return the value at op `after`, or any later one.
         let from = history.iter().rposition(|(op, _)| op <= after).unwrap_or(0);
-        let fits = |(_, value): &&Version| value_result(value.as_deref()) == *result;
-        Ok(history[from..].iter().find(fits).map(|(op, _)| *op.max(after)))
+        let matches_result = |(_, value): &&Version| value_result(value.as_deref()) == *result;
+        Ok(history[from..].iter().find(matches_result).map(|(op, _)| *op.max(after)))
     }
 
     /// Executes a command of the simulated workload, decoding the wire format independently.

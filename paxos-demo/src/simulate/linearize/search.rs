@@ -17,7 +17,7 @@ struct Answered<M: Model> {
     response: M::Answer,
     is_read: bool,
     /// The state that the operation requires, if that state cannot recur.
-    needs: Option<M::State>,
+    required_state: Option<M::State>,
     hint: u64,
 }
 
@@ -72,7 +72,7 @@ impl<M: Model> Search<M> {
         let mut sorted: Vec<_> = history.iter().zip(hints).collect();
         sorted.sort_by_key(|(operation, _)| operation.called);
 
-        let once = M::once(history);
+        let unrepeatable_states = M::once(history);
         let mut waiting = HashMap::new();
         let mut answered = Vec::new();
         let mut unanswered: Vec<Unanswered<M>> = Vec::new();
@@ -91,11 +91,19 @@ impl<M: Model> Search<M> {
             assert!(operation.called <= *at, "answered before it was called: {operation:?}");
             let span = Span { called: operation.called, answered: *at };
             let is_read = M::is_read(&request, response);
-            let needs = M::needs(&request, response).filter(|state| once.contains(state));
-            if let Some(state) = &needs {
+            let required_state =
+                M::needs(&request, response).filter(|state| unrepeatable_states.contains(state));
+            if let Some(state) = &required_state {
                 *waiting.entry(state.clone()).or_insert(0) += 1;
             }
-            answered.push(Answered { span, request, response: response.clone(), is_read, needs, hint });
+            answered.push(Answered {
+                span,
+                request,
+                response: response.clone(),
+                is_read,
+                required_state,
+                hint,
+            });
         }
         Self {
             window: Window::new(answered.iter().map(|operation| operation.span).collect()),
@@ -172,7 +180,7 @@ impl<M: Model> Search<M> {
     fn place(&mut self, i: usize) {
         self.window.place(i);
         self.order.push(i);
-        if let Some(state) = &self.answered[i].needs {
+        if let Some(state) = &self.answered[i].required_state {
             *self.waiting.get_mut(state).expect("counted at the start") -= 1;
         }
     }
@@ -181,7 +189,7 @@ impl<M: Model> Search<M> {
     fn backtrack(&mut self, length: usize) {
         for i in self.order.drain(length..).rev() {
             self.window.remove(i);
-            if let Some(state) = &self.answered[i].needs {
+            if let Some(state) = &self.answered[i].required_state {
                 *self.waiting.get_mut(state).expect("counted at the start") += 1;
             }
         }
@@ -207,7 +215,7 @@ impl<M: Model> Search<M> {
         for &i in &candidates.operations {
             let operation = &self.answered[i];
             let (state, response) = M::apply(&self.state, &operation.request);
-            let others = waiting - u32::from(operation.needs.as_ref() == Some(&self.state));
+            let others = waiting - u32::from(operation.required_state.as_ref() == Some(&self.state));
             if response == operation.response && (others == 0 || state == self.state) {
                 ranked.push((operation.hint, Choice::Answered(i)));
             }
@@ -257,8 +265,9 @@ impl<M: Model> Search<M> {
         for &i in candidates.operations.iter().take(OPERATIONS_SHOWN) {
             show(&mut text, i);
         }
-        let waiting = (0..self.answered.len())
-            .filter(|i| !self.window.contains(*i) && self.answered[*i].needs.as_ref() == Some(&self.state));
+        let waiting = (0..self.answered.len()).filter(|i| {
+            !self.window.contains(*i) && self.answered[*i].required_state.as_ref() == Some(&self.state)
+        });
         for (n, i) in waiting.take(OPERATIONS_SHOWN).enumerate() {
             if n == 0 {
                 let _ = writeln!(text, "  and this state, which cannot recur, is still needed by");

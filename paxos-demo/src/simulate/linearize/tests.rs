@@ -67,14 +67,14 @@ fn known_histories_get_expected_verdicts() {
         &[get(0, 1, 5), unanswered(2, Request::Set(5))],
         // A stale read: the old number after the new one was seen.
         &[set(0, 1, 1), set(2, 20, 2), get(3, 4, 2), get(5, 6, 1)],
-        // A write without an answer takes effect once.
+        // An unanswered write cannot take effect twice.
         &[unanswered(0, Request::Set(5)), get(1, 2, 5), set(3, 4, 6), get(5, 6, 6), get(7, 8, 5)],
         // Two increments that did not see each other.
         &[
             answered(0, 9, Request::IncrBy(1), Answer::Number(1)),
             answered(1, 8, Request::IncrBy(1), Answer::Number(1)),
         ],
-        // A key is removed once.
+        // Two deletes cannot both find the key.
         &[
             set(0, 1, 1),
             answered(2, 5, Request::Del, Answer::Done),
@@ -123,7 +123,7 @@ fn oracle(events: &[Event]) -> bool {
     for event in events {
         match *event {
             Event::Call(client, request) => tester.on_invoke(client, request).map(drop).unwrap(),
-            Event::Answer(client, response) => tester.on_return(client, response).map(drop).unwrap(),
+            Event::Response(client, response) => tester.on_return(client, response).map(drop).unwrap(),
         }
     }
     tester.is_consistent()

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use paxos_demo::cluster::process::ReplicaProcess;
+use paxos_demo::lab::cluster::process::ReplicaProcess;
 
 use crate::harness::*;
 

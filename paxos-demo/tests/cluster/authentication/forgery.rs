@@ -13,9 +13,9 @@ use electrode::abi::{FLAG_KEY_1, Header};
 use electrode::auth::Key;
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use electrode::wire::{Batch, Origin, prepare_ok};
+use electrode_replica::core::status::{Counters, Status};
+use electrode_replica::wire::peer::{PeerMessage, Refusal, ViewStart, Vote};
 use paxos_demo::codec;
-use paxos_demo::peer::{PeerMessage, Refusal, ViewStart, Vote};
-use paxos_demo::status::{Counters, Status};
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::spoofer::{Captured, Sniffer, Spoofer};

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use paxos_demo::cluster::process::ReplicaProcess;
+use paxos_demo::lab::cluster::process::ReplicaProcess;
 
 use super::support::*;
 use crate::harness::*;

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::{expect_failure, expect_success};
 use crate::harness::*;
 
-/// Its commands begin with the opcode of SET, and it can decode the start of a SET.
+/// A counter that is easy to confuse with the store: its commands begin with the opcode of SET, and it can
+/// decode the start of a SET.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Sum(u64);
 

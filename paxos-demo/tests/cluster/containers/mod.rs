@@ -6,7 +6,7 @@ mod pods;
 
 use std::process::Command;
 
-use self::pods::{Pod, Site};
+use self::pods::{Pod, Testbed};
 use crate::harness::*;
 
 const REPLACEMENT_LOG_LINE: &str = "the group has run: recovering";
@@ -26,17 +26,17 @@ fn assert_fast_path(pods: &[Pod<'_>]) {
 #[test]
 fn waiting_pod_handles_signals_and_probes() {
     require_root!();
-    let site = Site::without_capabilities();
-    site.configure(&manifest::cluster_toml().replace(":7100", ".:7100"));
-    let pod = site.start(0, 0);
+    let testbed = Testbed::without_capabilities();
+    testbed.configure(&manifest::cluster_toml().replace(":7100", ".:7100"));
+    let pod = testbed.start(0, 0);
     for (records, reason) in [
         (&[][..], "cannot resolve 'electrode-"),
         (&[(0, 4), (1, 5)], "is not an address of this host"),
         (&[(0, 0), (1, 1)], "replica 2 at electrode-2.electrode.:7100 (unresolved)"),
         (&[(0, 0), (1, 1), (2, 1)], "resolves to the same address and port as replica 1"),
     ] {
-        site.publish(records);
-        let other = site.start(1, 1);
+        testbed.publish(records);
+        let other = testbed.start(1, 1);
         for pod in [&pod, &other] {
             pod.await_not_ready(reason);
             assert!(pod.connect(manifest::port("redis")).is_none());
@@ -44,26 +44,26 @@ fn waiting_pod_handles_signals_and_probes() {
         }
         other.terminate();
     }
-    assert!(!site.has_state(0) && !site.has_state(1));
+    assert!(!testbed.has_state(0) && !testbed.has_state(1));
 
     // The first start is interrupted after pod 0 has bootstrapped. Pods 1 and 2 never run together, so they cannot bootstrap.
-    site.publish(&[(0, 0), (1, 1), (2, 2)]);
-    let other = site.start(1, 1);
+    testbed.publish(&[(0, 0), (1, 1), (2, 2)]);
+    let other = testbed.start(1, 1);
     [&pod, &other].iter().for_each(|pod| pod.await_not_ready("Waiting for replica 2"));
     other.terminate();
-    let other = site.start(2, 2);
-    wait_until("a state file", || site.has_state(0));
+    let other = testbed.start(2, 2);
+    wait_until("a state file", || testbed.has_state(0));
     other.await_not_ready("Waiting for replica 1");
     drop((pod, other));
-    assert!(!site.has_state(1) && !site.has_state(2));
-    site.bootstrap()[2].assert_serves();
+    assert!(!testbed.has_state(1) && !testbed.has_state(2));
+    testbed.bootstrap()[2].assert_serves();
 }
 
 #[test]
 fn unprivileged_pod_uses_fast_path_and_reloads() {
     require_root!();
-    let site = Site::new();
-    let pods = site.bootstrap();
+    let testbed = Testbed::new();
+    let pods = testbed.bootstrap();
     assert_fast_path(&pods);
     let (pod, process) = (&pods[0], format!("/proc/{}", pods[0].pid));
     let status = std::fs::read_to_string(format!("{process}/status")).unwrap();
@@ -74,9 +74,9 @@ fn unprivileged_pod_uses_fast_path_and_reloads() {
     assert_eq!(error.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
     assert!(pod.exec("check cluster.toml").contains("group 10001 can read it"));
 
-    site.write("passwords", "rotated\n");
-    assert!(run(&["key", "add", site.path("keys.toml").to_str().unwrap()]).status.success());
-    site.configure(&format!("batching = 'one'\n{}", manifest::cluster_toml()));
+    testbed.write("passwords", "rotated\n");
+    assert!(run(&["key", "add", testbed.path("keys.toml").to_str().unwrap()]).status.success());
+    testbed.configure(&format!("batching = 'one'\n{}", manifest::cluster_toml()));
     pod.exec("reload");
     pod.await_log("batching = \"one\"");
     let log = pod.log();
@@ -90,20 +90,20 @@ fn unprivileged_pod_uses_fast_path_and_reloads() {
 #[test]
 fn pods_return_at_new_and_reused_addresses() {
     require_root!();
-    let site = Site::new();
-    drop(site.bootstrap());
+    let testbed = Testbed::new();
+    drop(testbed.bootstrap());
     // Pod 2 and its name are gone. Pod 0 gets its address, and pod 1 that of pod 0, before the records change.
-    let pods = [site.start(0, 2), site.start(1, 0)];
+    let pods = [testbed.start(0, 2), testbed.start(1, 0)];
     pods.iter().for_each(|pod| pod.await_not_ready("is not an address of this host"));
-    site.publish(&[(0, 2), (1, 0)]);
+    testbed.publish(&[(0, 2), (1, 0)]);
     pods.iter().for_each(Pod::assert_serves);
     assert_fast_path(&pods);
 
     // Pod 2 returns at the address of pod 1, which is gone now. Pod 0 keeps running.
     let [first, second] = pods;
     second.terminate();
-    site.publish(&[(0, 2), (2, 0)]);
-    let pods = [first, site.start(2, 0)];
+    testbed.publish(&[(0, 2), (2, 0)]);
+    let pods = [first, testbed.start(2, 0)];
     pods.iter().rev().for_each(Pod::assert_serves);
     assert_fast_path(&pods);
 }
@@ -112,35 +112,35 @@ fn pods_return_at_new_and_reused_addresses() {
 #[ignore = "full tier"]
 fn pod_recovers_from_lost_disk() {
     require_root!();
-    let site = Site::new();
-    drop(site.bootstrap());
-    site.lose_disk(0);
-    let empty = site.start(0, 0);
+    let testbed = Testbed::new();
+    drop(testbed.bootstrap());
+    testbed.lose_disk(0);
+    let empty = testbed.start(0, 0);
     empty.await_not_ready("Waiting for replica 1");
-    assert!(!site.has_state(0));
-    let [one, _two] = [1, 2].map(|id| site.start(id, id));
+    assert!(!testbed.has_state(0));
+    let [pod1, _pod2] = [1, 2].map(|id| testbed.start(id, id));
     empty.await_log(REPLACEMENT_LOG_LINE);
     empty.assert_serves();
-    drop(one);
+    drop(pod1);
     assert_eq!(empty.redis().call(&["INCR", "votes"]), ":1");
 }
 
 #[test]
 fn diskless_majority_waits_for_partitioned_survivor() {
     require_root!();
-    let site = Site::without_capabilities();
-    let [zero, one, survivor] = site.bootstrap();
+    let testbed = Testbed::without_capabilities();
+    let [pod0, pod1, survivor] = testbed.bootstrap();
     survivor.exec("client status --wait safe");
-    drop((zero, one));
-    site.fabric.set_host_link(2, false).unwrap();
+    drop((pod0, pod1));
+    testbed.fabric.set_host_link(2, false).unwrap();
     let empty = [0, 1].map(|id| {
-        site.lose_disk(id);
-        site.start(id, id)
+        testbed.lose_disk(id);
+        testbed.start(id, id)
     });
     empty.iter().for_each(|pod| pod.await_not_ready("Waiting for replica 2"));
-    assert!(!site.has_state(0) && !site.has_state(1));
+    assert!(!testbed.has_state(0) && !testbed.has_state(1));
 
-    site.fabric.set_host_link(2, true).unwrap();
+    testbed.fabric.set_host_link(2, true).unwrap();
     for pod in &empty {
         pod.await_log("paxos-demo recover`");
         assert!(pod.log().contains(REPLACEMENT_LOG_LINE) && !pod.passes("readiness"));
@@ -157,14 +157,14 @@ fn diskless_majority_waits_for_partitioned_survivor() {
 #[test]
 fn empty_cluster_needs_auto_bootstrap() {
     require_root!();
-    let site = Site::without_capabilities();
-    drop(site.bootstrap());
-    site.configure(&manifest::cluster_toml().replace("auto_bootstrap = true", "auto_bootstrap = false"));
-    (0..3).for_each(|id| site.lose_disk(id));
-    let pods = [0, 1, 2].map(|id| site.start(id, id));
+    let testbed = Testbed::without_capabilities();
+    drop(testbed.bootstrap());
+    testbed.configure(&manifest::cluster_toml().replace("auto_bootstrap = true", "auto_bootstrap = false"));
+    (0..3).for_each(|id| testbed.lose_disk(id));
+    let pods = [0, 1, 2].map(|id| testbed.start(id, id));
     pods.iter().for_each(|pod| pod.await_not_ready("auto_bootstrap = false"));
-    assert!(!(0..3).any(|id| site.has_state(id)));
-    site.configure(&manifest::cluster_toml());
+    assert!(!(0..3).any(|id| testbed.has_state(id)));
+    testbed.configure(&manifest::cluster_toml());
     pods.iter().for_each(Pod::await_ready);
     assert_eq!(pods[0].redis().call(&["GET", "key"]), "(nil)");
 }
@@ -173,12 +173,12 @@ fn empty_cluster_needs_auto_bootstrap() {
 #[ignore = "full tier"]
 fn pod_is_added_with_same_command_line() {
     require_root!();
-    let site = Site::without_capabilities();
-    let pods = site.bootstrap();
+    let testbed = Testbed::without_capabilities();
+    let pods = testbed.bootstrap();
     let entry = "[[replicas]]\nindex = 3\naddress = 'electrode-3.electrode:7100'\nvotes = false\n";
-    site.configure(&(manifest::cluster_toml() + entry));
-    site.publish(&[(0, 0), (1, 1), (2, 2), (3, 3)]);
-    let added = site.start(3, 3);
+    testbed.configure(&(manifest::cluster_toml() + entry));
+    testbed.publish(&[(0, 0), (1, 1), (2, 2), (3, 3)]);
+    let added = testbed.start(3, 3);
     added.await_log(REPLACEMENT_LOG_LINE);
     pods.iter().for_each(|pod| drop(pod.exec("reload")));
     added.assert_serves();
@@ -186,14 +186,14 @@ fn pod_is_added_with_same_command_line() {
 
     // As a voter, it loses its disk and its address.
     drop(added);
-    site.lose_disk(3);
+    testbed.lose_disk(3);
     // A replacement takes its incarnation from the clock, in steps of 500 ms, and must exceed that of its predecessor.
     std::thread::sleep(std::time::Duration::from_millis(500));
-    site.publish(&[(0, 0), (1, 1), (2, 2), (3, 4)]);
-    let added = site.start(3, 4);
+    testbed.publish(&[(0, 0), (1, 1), (2, 2), (3, 4)]);
+    let added = testbed.start(3, 4);
     added.assert_serves();
-    let [zero, _one, _two] = pods;
-    drop(zero);
+    let [pod0, _pod1, _pod2] = pods;
+    drop(pod0);
     assert_eq!(added.redis().call(&["INCR", "votes"]), ":1");
 }
 
@@ -201,28 +201,28 @@ fn pod_is_added_with_same_command_line() {
 #[ignore = "full tier"]
 fn pod_reuses_address_of_unresolvable_member() {
     require_root!();
-    let site = Site::without_capabilities();
+    let testbed = Testbed::without_capabilities();
     let entry = "[[replicas]]\nindex = 3\naddress = 'electrode-3.electrode:7100'\nvotes = false\n";
-    site.configure(&(manifest::cluster_toml() + entry));
-    site.publish(&[(0, 0), (1, 1), (2, 2), (3, 3)]);
-    let [zero, _one, two, three] = [0, 1, 2, 3].map(|id| site.start(id, id));
-    three.await_ready();
+    testbed.configure(&(manifest::cluster_toml() + entry));
+    testbed.publish(&[(0, 0), (1, 1), (2, 2), (3, 3)]);
+    let [pod0, _pod1, pod2, pod3] = [0, 1, 2, 3].map(|id| testbed.start(id, id));
+    pod3.await_ready();
     // Removal needs protocol version 3, which the group may lack if it formed before its learner started.
-    zero.exec("member upgrade");
-    zero.exec(&format!("member add 3 {}:7100", site.fabric.host(3).addr()));
-    drop((two, three));
+    pod0.exec("member upgrade");
+    pod0.exec(&format!("member add 3 {}:7100", testbed.fabric.host(3).addr()));
+    drop((pod2, pod3));
 
     // The quorum of three needs pod 2 at its new address.
-    site.publish(&[(0, 0), (1, 1), (2, 3)]);
-    let two = site.start(2, 3);
-    two.await_ready();
-    zero.exec("member forget 3");
-    assert_eq!(two.redis().call(&["INCR", "votes"]), ":1");
+    testbed.publish(&[(0, 0), (1, 1), (2, 3)]);
+    let pod2 = testbed.start(2, 3);
+    pod2.await_ready();
+    pod0.exec("member forget 3");
+    assert_eq!(pod2.redis().call(&["INCR", "votes"]), ":1");
 
-    zero.exec("backup /var/lib/electrode/backup");
-    assert_eq!(two.redis().call(&["INCR", "votes"]), ":2");
-    zero.exec("restore --merge /var/lib/electrode/backup");
-    assert_eq!(two.redis().call(&["GET", "votes"]), "1");
+    pod0.exec("backup /var/lib/electrode/backup");
+    assert_eq!(pod2.redis().call(&["INCR", "votes"]), ":2");
+    pod0.exec("restore --merge /var/lib/electrode/backup");
+    assert_eq!(pod2.redis().call(&["GET", "votes"]), "1");
 }
 
 #[test]

@@ -5,22 +5,22 @@ use std::net::UdpSocket;
 use electrode_replica::Group;
 
 use super::manifest;
-use super::pods::Site;
+use super::pods::Testbed;
 use crate::harness::*;
 
 /// Host 5 is the router. Member N is advertised at 10.99.0.N:720N, but cannot reach itself there.
 fn behind_nat(backend: BackendChoice) {
     let has_capabilities = backend == BackendChoice::Ebpf;
-    let site = if has_capabilities { Site::new() } else { Site::without_capabilities() };
+    let testbed = if has_capabilities { Testbed::new() } else { Testbed::without_capabilities() };
     let shell = |host: usize, script: &str| {
-        let status = site.fabric.host(host).netns().command("sh").args(["-ec", script]).status().unwrap();
+        let status = testbed.fabric.host(host).netns().command("sh").args(["-ec", script]).status().unwrap();
         assert!(status.success(), "{script}");
     };
-    // In memory, the kernel also sends the acknowledgements.
+    // In `memory` mode, the kernel also sends the acknowledgements.
     let mut config = manifest::cluster_toml().replace("\"disk\"", "\"memory\"");
-    let (router, mut dnat, mut snat) = (site.fabric.host(5).addr(), String::new(), String::new());
+    let (router, mut dnat, mut snat) = (testbed.fabric.host(5).addr(), String::new(), String::new());
     for id in 0..3 {
-        let (private, public, port) = (site.fabric.host(id).addr(), format!("10.99.0.{id}"), 7200 + id);
+        let (private, public, port) = (testbed.fabric.host(id).addr(), format!("10.99.0.{id}"), 7200 + id);
         shell(id, &format!("ip route add 10.99.0.0/24 via {router}"));
         dnat += &format!("ip saddr != {private} ip daddr {public} udp dport {port} dnat to {private}:7100;");
         snat += &format!(
@@ -41,9 +41,9 @@ fn behind_nat(backend: BackendChoice) {
              chain outbound {{ type nat hook postrouting priority 100; {snat} }}; }}'"
         ),
     );
-    site.configure(&config);
+    testbed.configure(&config);
 
-    let mut pods = site.bootstrap();
+    let mut pods = testbed.bootstrap();
     pods.iter().for_each(|pod| pod.assert_serves());
     if has_capabilities {
         let mut redis = pods[2].redis();
@@ -71,7 +71,7 @@ fn behind_nat(backend: BackendChoice) {
         pods[0].has_exited()
     });
     assert_eq!(pods[1].redis().call(&["INCR", "votes"]), ":1");
-    site.start(0, 0).assert_serves();
+    testbed.start(0, 0).assert_serves();
 }
 
 over_both_backends!(behind_nat);

@@ -27,19 +27,19 @@ exec unshare --root=root --wd=/etc/electrode "$@"
 "#;
 
 /// A simulated Kubernetes cluster: virtual hosts, a container image, volumes and name records.
-pub struct Site {
+pub struct Testbed {
     dir: TempDir,
     pub fabric: Fabric,
     bounding_set: String,
     serial: Cell<u32>,
 }
 
-fn give_to_pods(path: &Path, mode: u32) {
+fn chown_to_fs_group(path: &Path, mode: u32) {
     chown(path, Some(0), manifest::value("fsGroup").parse().ok()).unwrap();
     fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
 }
 
-impl Site {
+impl Testbed {
     /// The pods have the manifest's capabilities, and encrypt.
     pub fn new() -> Self {
         Self::with(manifest::bounding_set(), &["--encrypt"])
@@ -54,22 +54,23 @@ impl Site {
         let fabric = Fabric::new(FabricConfig { hosts: 6, ..FabricConfig::default() }).unwrap();
         // /tmp is often mounted with nosuid, which disables file capabilities.
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let site = Self { dir, fabric, bounding_set, serial: Cell::new(0) };
+        let testbed = Self { dir, fabric, bounding_set, serial: Cell::new(0) };
         for dir in ["usr", "lib", "lib64", "proc", "sys", "etc/electrode", "var/lib/electrode"] {
-            fs::create_dir_all(site.path("root").join(dir)).unwrap();
+            fs::create_dir_all(testbed.path("root").join(dir)).unwrap();
         }
         // A separate process copies it, because a descriptor inherited by another test's child would make it busy.
-        let executable = site.path("root/paxos-demo");
+        let executable = testbed.path("root/paxos-demo");
         succeed(Command::new("cp").arg(program()).arg(&executable));
         succeed(Command::new("setcap").arg(manifest::file_capabilities()).arg(executable));
-        site.write("root/etc/nsswitch.conf", "hosts: files\n");
-        site.write("root/etc/hosts", "");
-        site.write("passwords", "secret\n");
-        let [keys, clients] = ["keys.toml", "clients.toml"].map(|name| site.path(name).display().to_string());
+        testbed.write("root/etc/nsswitch.conf", "hosts: files\n");
+        testbed.write("root/etc/hosts", "");
+        testbed.write("passwords", "secret\n");
+        let [keys, clients] =
+            ["keys.toml", "clients.toml"].map(|name| testbed.path(name).display().to_string());
         assert!(run(&[&["key", "new", &keys], key_flags].concat()).status.success());
         assert!(run(&["key", "client", &keys, &clients]).status.success());
-        site.configure(&manifest::cluster_toml());
-        site
+        testbed.configure(&manifest::cluster_toml());
+        testbed
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -92,7 +93,7 @@ impl Site {
         for name in ["cluster.toml", "keys.toml", "clients.toml", "passwords"] {
             let file = volume.join(&version).join(name);
             fs::copy(self.path(name), &file).unwrap();
-            give_to_pods(&file, u32::from_str_radix(manifest::value("defaultMode"), 8).unwrap());
+            chown_to_fs_group(&file, u32::from_str_radix(manifest::value("defaultMode"), 8).unwrap());
             if !volume.join(name).is_symlink() {
                 symlink(format!("..data/{name}"), volume.join(name)).unwrap();
             }
@@ -134,7 +135,7 @@ impl Site {
     pub fn start(&self, id: usize, host: usize) -> Pod<'_> {
         let (name, host) = (format!("electrode-{id}"), self.fabric.host(host));
         fs::create_dir_all(self.path(&name).join("lost+found")).unwrap();
-        give_to_pods(&self.path(&name), 0o2775);
+        chown_to_fs_group(&self.path(&name), 0o2775);
         let log = self.path(&format!("{name}.{}.log", self.next_serial()));
         let mut command = host.netns().command("unshare");
         // File capabilities clear the parent-death signal. An outer PID namespace ends the pod if the test is killed.
@@ -148,7 +149,7 @@ impl Site {
             .stderr(file);
         let runtime = KillOnDrop(command.spawn().unwrap());
         let pid = wait_for("the container", || children(children(runtime.0.id()).pop()?).pop());
-        Pod { site: self, host, runtime, pid, log }
+        Pod { testbed: self, host, runtime, pid, log }
     }
 
     /// Starts a new group on the first three hosts, and writes to it.
@@ -162,7 +163,7 @@ impl Site {
 }
 
 pub struct Pod<'a> {
-    site: &'a Site,
+    testbed: &'a Testbed,
     host: &'a Host,
     runtime: KillOnDrop,
     pub pid: u32,
@@ -216,7 +217,7 @@ impl Pod<'_> {
     pub fn redis(&self) -> Redis {
         let address = (self.host.addr(), manifest::port("redis")).into();
         let mut redis = self.host.netns().run(|| Redis::connect(address)).unwrap();
-        let password = fs::read_to_string(self.site.path("passwords")).unwrap();
+        let password = fs::read_to_string(self.testbed.path("passwords")).unwrap();
         assert_eq!(redis.call(&["AUTH", password.trim()]), "+OK");
         redis
     }
@@ -231,7 +232,7 @@ impl Pod<'_> {
     pub fn try_exec(&self, arguments: &str) -> Result<String, String> {
         let mut command = Command::new("nsenter");
         command.args(["--target", &self.pid.to_string(), "--mount", "--net", "--pid", "--root", "--wd"]);
-        self.site.add_program(&mut command);
+        self.testbed.add_program(&mut command);
         let output = command.args(arguments.split(' ')).output().unwrap();
         into_result(output)
     }

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use electrode::abi::Verdict;
 use electrode_replica::Membership;
-use paxos_demo::linearize::{BUDGET, check_keys};
+use paxos_demo::simulate::linearize::{BUDGET, check_keys};
 
 use self::nemesis::{Fault, Nemesis};
 use self::recorder::{Recorder, read_all};
@@ -28,10 +28,10 @@ const ALL_FAULTS: &[Fault] = &[
     Fault::KillMinority,
     Fault::PauseLeader,
     Fault::PauseFollower,
-    Fault::MuteLeader,
-    Fault::DeafLeader,
+    Fault::CutLeaderOutbound,
+    Fault::CutLeaderInbound,
     Fault::Partition,
-    Fault::CutOne,
+    Fault::CutOneLink,
     Fault::Noise,
     Fault::Noise,
 ];
@@ -57,13 +57,13 @@ fn seed() -> u64 {
 }
 
 /// A cluster on virtual hosts with link fault injection.
-struct Site {
+struct Testbed {
     // Dropped before the cluster's fabric.
     faults: electrode::fabric::Faults,
     cluster: Cluster,
 }
 
-impl Site {
+impl Testbed {
     fn start(spec: Spec) -> Self {
         let cluster = start(spec);
         Self { faults: cluster.fabric().unwrap().faults().unwrap(), cluster }
@@ -74,26 +74,26 @@ impl Site {
     }
 }
 
-fn record(site: &Site, clients: usize, pause: Duration, seed: u64) -> Recorder {
-    let readers = if site.cluster.config().follower_reads { site.replicas() } else { 0 };
-    Recorder::start(&site.cluster, readers, clients, pause, seed)
+fn record(testbed: &Testbed, clients: usize, pause: Duration, seed: u64) -> Recorder {
+    let readers = if testbed.cluster.config().follower_reads { testbed.replicas() } else { 0 };
+    Recorder::start(&testbed.cluster, readers, clients, pause, seed)
 }
 
 /// Heals all faults, then checks convergence, acknowledged writes and linearizability.
-fn verify(mut site: Site, recorder: Recorder) {
+fn verify(mut testbed: Testbed, recorder: Recorder) {
     // The responses include writes of write-once keys, and the operations do not.
     let (responses_min, operations_min) = by_tier((11_000, 10_000), (110_000, 100_000));
-    site.faults.heal().unwrap();
-    await_serving(&mut site.cluster, |_| true);
+    testbed.faults.heal().unwrap();
+    await_serving(&mut testbed.cluster, |_| true);
     // Each step has its own timeout, so a slow machine passes and a stalled cluster fails early.
     for step in 1..=10 {
         let enough = || (recorder.answered() >= responses_min / 10 * step).then_some(());
         wait_for("responses", enough);
     }
     let mut history = recorder.finish();
-    await_agreement(&mut site.cluster);
-    read_all(&site.cluster, &mut history);
-    await_agreement(&mut site.cluster);
+    await_agreement(&mut testbed.cluster);
+    read_all(&testbed.cluster, &mut history);
+    await_agreement(&mut testbed.cluster);
     let operations: usize = history.keys.values().map(Vec::len).sum();
     println!(
         "{} answered, {} unknown, {} refused, {} retries; {operations} operations on {} keys, {} written once; {:?}",
@@ -103,7 +103,7 @@ fn verify(mut site: Site, recorder: Recorder) {
         history.retries,
         history.keys.len(),
         history.write_once.len(),
-        site.faults.counts().unwrap()
+        testbed.faults.counts().unwrap()
     );
     assert!(operations >= operations_min, "{operations} operations are too few");
     let histories = history.keys.iter().map(|(key, operations)| (*key, operations.as_slice()));
@@ -112,14 +112,14 @@ fn verify(mut site: Site, recorder: Recorder) {
     }
 }
 
-fn run(spec: Spec, kinds: &'static [Fault], setup: impl FnOnce(&mut Site)) {
+fn run(spec: Spec, kinds: &'static [Fault], setup: impl FnOnce(&mut Testbed)) {
     let _exclusive = exclusive();
     let seed = seed();
-    let mut site = Site::start(spec);
-    let recorder = record(&site, 24, Duration::from_millis(2), seed);
-    setup(&mut site);
-    Nemesis::new(kinds, seed).run(&mut site, seconds());
-    verify(site, recorder);
+    let mut testbed = Testbed::start(spec);
+    let recorder = record(&testbed, 24, Duration::from_millis(2), seed);
+    setup(&mut testbed);
+    Nemesis::new(kinds, seed).run(&mut testbed, seconds());
+    verify(testbed, recorder);
 }
 
 fn leader_kills(backend: BackendChoice) {
@@ -137,11 +137,11 @@ fn follower_reads(backend: BackendChoice) {
 /// Varies the voters between three and five. Faults and a short timeout interrupt changes at any step.
 fn voters_change(backend: BackendChoice) {
     let (_exclusive, seed, stop) = (exclusive(), seed(), &AtomicBool::new(false));
-    let mut site =
-        Site::start(Spec { observers: 2, durability: Durability::Process, ..virtual_hosts(5, backend) });
-    let recorder = record(&site, 24, Duration::from_millis(2), seed);
-    let config = site.cluster.config();
-    let members = host_netns(&site.cluster, 0).run(|| Membership::connect(config));
+    let mut testbed =
+        Testbed::start(Spec { observers: 2, durability: Durability::Process, ..virtual_hosts(5, backend) });
+    let recorder = record(&testbed, 24, Duration::from_millis(2), seed);
+    let config = testbed.cluster.config();
+    let members = host_netns(&testbed.cluster, 0).run(|| Membership::connect(config));
     let mut members = members.unwrap().unwrap().timeout(Duration::from_millis(500));
     let operate = move || {
         let (mut rng, mut changes, since) = (fastrand::Rng::with_seed(seed), 0, Instant::now());
@@ -158,37 +158,38 @@ fn voters_change(backend: BackendChoice) {
     };
     let changes = std::thread::scope(|scope| {
         let (operator, _stop) = (scope.spawn(operate), StopOnDrop(stop));
-        Nemesis::new(ALL_FAULTS, seed).run(&mut site, seconds());
+        Nemesis::new(ALL_FAULTS, seed).run(&mut testbed, seconds());
         stop.store(true, Ordering::Relaxed);
         operator.join().unwrap()
     });
     println!("{changes} changes");
     assert!(changes >= 10);
-    verify(site, recorder);
+    verify(testbed, recorder);
 }
 
 /// Small kernel logs and paused followers keep the logs full.
 fn full_logs(backend: BackendChoice) {
     let spec = Spec { log_slots: 64, ..virtual_hosts(3, backend) };
     let kinds = &[Fault::PauseFollower, Fault::PauseFollower, Fault::Noise, Fault::KillAny];
-    run(spec, kinds, |site| {
+    run(spec, kinds, |testbed| {
         if backend == BackendChoice::Ebpf {
-            starve_until_full(site);
+            starve_until_full(testbed);
         }
     });
 }
 
 /// Pauses a follower repeatedly until its kernel log has overflowed.
-fn starve_until_full(site: &mut Site) {
+fn starve_until_full(testbed: &mut Testbed) {
     let since = Instant::now();
-    let follower = (poll_leader(&site.cluster).expect("no fault was injected yet") + 1) % site.replicas();
-    let full = |site: &mut Site| {
-        let status = poll_statuses(&site.cluster).swap_remove(follower);
+    let follower =
+        (poll_leader(&testbed.cluster).expect("no fault was injected yet") + 1) % testbed.replicas();
+    let full = |testbed: &mut Testbed| {
+        let status = poll_statuses(&testbed.cluster).swap_remove(follower);
         status.is_some_and(|status| status.node.verdicts.contains_key(Verdict::PassLogFull.name()))
     };
-    while !full(site) {
+    while !full(testbed) {
         assert!(since.elapsed() < TIMEOUT, "the log of replica {follower} does not fill");
-        let pid = site.cluster.pid(follower).expect("no replica was killed yet");
+        let pid = testbed.cluster.pid(follower).expect("no replica was killed yet");
         signal(pid, libc::SIGSTOP);
         std::thread::sleep(Duration::from_millis(200));
         signal(pid, libc::SIGCONT);
@@ -208,22 +209,22 @@ fn kill_all(backend: BackendChoice, durability: Durability) {
     let _exclusive = exclusive();
     let spec = Spec { durability, ..virtual_hosts(3, backend) };
     let seed = seed();
-    let mut site = Site::start(spec);
+    let mut testbed = Testbed::start(spec);
     // Many concurrent clients share each sync.
-    let recorder = record(&site, 64, Duration::ZERO, seed);
-    let (began, mut rng) = (Instant::now(), fastrand::Rng::with_seed(seed));
-    while began.elapsed() < seconds() {
+    let recorder = record(&testbed, 64, Duration::ZERO, seed);
+    let (started_at, mut rng) = (Instant::now(), fastrand::Rng::with_seed(seed));
+    while started_at.elapsed() < seconds() {
         std::thread::sleep(Duration::from_millis(rng.u64(300..2000)));
         for id in 0..3 {
-            signal(site.cluster.pid(id).unwrap(), libc::SIGKILL);
+            signal(testbed.cluster.pid(id).unwrap(), libc::SIGKILL);
         }
         for id in 0..3 {
-            site.cluster.kill(id).unwrap();
-            site.cluster.restart(id).unwrap();
+            testbed.cluster.kill(id).unwrap();
+            testbed.cluster.restart(id).unwrap();
         }
-        await_serving(&mut site.cluster, |_| true);
+        await_serving(&mut testbed.cluster, |_| true);
     }
-    verify(site, recorder);
+    verify(testbed, recorder);
 }
 
 over_both_backends!(leader_kills, ignore = "full tier");

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use electrode::fabric::LinkFaults;
 
-use super::Site;
+use super::Testbed;
 use crate::harness::*;
 
 /// A kind of fault. Listing one twice doubles its probability.
@@ -22,13 +22,13 @@ pub enum Fault {
     /// SIGSTOP and SIGCONT of a follower. Its kernel programs keep running.
     PauseFollower,
     /// Drops all packets from the leader to its peers.
-    MuteLeader,
+    CutLeaderOutbound,
     /// Drops all packets from the peers to the leader.
-    DeafLeader,
+    CutLeaderInbound,
     /// Partitions a minority.
     Partition,
     /// Cuts one direction of one link.
-    CutOne,
+    CutOneLink,
     /// Loss, duplication and delay on all links.
     Noise,
 }
@@ -52,33 +52,33 @@ impl Nemesis {
     }
 
     /// Injects faults for `duration`, then heals the network.
-    pub(super) fn run(&mut self, site: &mut Site, duration: Duration) {
+    pub(super) fn run(&mut self, testbed: &mut Testbed, duration: Duration) {
         while self.started.elapsed() < duration {
             let kind = self.kinds[self.rng.usize(0..self.kinds.len())];
-            self.inject(site, kind);
+            self.inject(testbed, kind);
             self.sleep(50..=400);
         }
-        site.faults.heal().unwrap();
+        testbed.faults.heal().unwrap();
     }
 
-    fn inject(&mut self, site: &mut Site, kind: Fault) {
+    fn inject(&mut self, testbed: &mut Testbed, kind: Fault) {
         println!("{:7.3} {kind:?}", self.started.elapsed().as_secs_f64());
-        let count = site.replicas();
-        let leader = poll_leader(&site.cluster).unwrap_or_else(|| self.rng.usize(0..count));
+        let count = testbed.replicas();
+        let leader = poll_leader(&testbed.cluster).unwrap_or_else(|| self.rng.usize(0..count));
         let random_replica = self.rng.usize(0..count);
         let follower = (leader + self.rng.usize(1..count)) % count;
         match kind {
-            Fault::KillLeader => self.kill(site, &[leader]),
-            Fault::KillAny => self.kill(site, &[random_replica]),
+            Fault::KillLeader => self.kill(testbed, &[leader]),
+            Fault::KillAny => self.kill(testbed, &[random_replica]),
             Fault::KillMinority => {
                 let mut ids: Vec<usize> = (0..count).collect();
                 self.rng.shuffle(&mut ids);
-                self.kill(site, &ids[..(count - 1) / 2]);
+                self.kill(testbed, &ids[..(count - 1) / 2]);
             }
-            Fault::PauseLeader => self.pause(site, leader),
-            Fault::PauseFollower => self.pause(site, follower),
-            Fault::MuteLeader => self.cut(site, &[leader], true, false),
-            Fault::DeafLeader => self.cut(site, &[leader], false, true),
+            Fault::PauseLeader => self.pause(testbed, leader),
+            Fault::PauseFollower => self.pause(testbed, follower),
+            Fault::CutLeaderOutbound => self.cut(testbed, &[leader], true, false),
+            Fault::CutLeaderInbound => self.cut(testbed, &[leader], false, true),
             Fault::Partition => {
                 let mut ids: Vec<usize> = (0..count).collect();
                 self.rng.shuffle(&mut ids);
@@ -88,19 +88,19 @@ impl Nemesis {
                     ids.insert(0, leader);
                 }
                 let minority = self.rng.usize(1..=(count - 1) / 2);
-                self.cut(site, &ids[..minority], true, true);
+                self.cut(testbed, &ids[..minority], true, true);
             }
-            Fault::CutOne => {
-                site.faults.cut(leader, follower).unwrap();
+            Fault::CutOneLink => {
+                testbed.faults.cut(leader, follower).unwrap();
                 self.sleep(100..=1200);
-                site.faults.set(leader, follower, &self.noise).unwrap();
+                testbed.faults.set(leader, follower, &self.noise).unwrap();
             }
-            Fault::Noise => self.change_noise(site),
+            Fault::Noise => self.change_noise(testbed),
         }
     }
 
     /// Picks new background faults for all links, including the clients'. One time in three, it picks none.
-    fn change_noise(&mut self, site: &mut Site) {
+    fn change_noise(&mut self, testbed: &mut Testbed) {
         self.noise = LinkFaults::default();
         if self.rng.u32(0..3) > 0 {
             self.noise.loss = self.rng.f64() * 0.15;
@@ -108,43 +108,43 @@ impl Nemesis {
             self.noise.delay = self.rng.f64() * 0.3;
         }
         println!("        {:?}", self.noise);
-        site.faults.set_delay(Duration::ZERO..=Duration::from_millis(self.rng.u64(1..20)));
-        site.faults.set_all(&self.noise).unwrap();
+        testbed.faults.set_delay(Duration::ZERO..=Duration::from_millis(self.rng.u64(1..20)));
+        testbed.faults.set_all(&self.noise).unwrap();
         self.sleep(100..=800);
     }
 
     /// Waits for earlier recoveries first: in `memory` mode, only a minority may be down or recovering.
-    fn kill(&mut self, site: &mut Site, ids: &[usize]) {
-        await_serving(&mut site.cluster, |_| true);
+    fn kill(&mut self, testbed: &mut Testbed, ids: &[usize]) {
+        await_serving(&mut testbed.cluster, |_| true);
         for id in ids {
-            site.cluster.kill(*id).unwrap();
+            testbed.cluster.kill(*id).unwrap();
         }
         self.sleep(0..=800);
         for id in ids {
-            site.cluster.restart(*id).unwrap();
+            testbed.cluster.restart(*id).unwrap();
         }
     }
 
-    fn pause(&mut self, site: &mut Site, id: usize) {
-        let Some(pid) = site.cluster.pid(id) else { return };
+    fn pause(&mut self, testbed: &mut Testbed, id: usize) {
+        let Some(pid) = testbed.cluster.pid(id) else { return };
         signal(pid, libc::SIGSTOP);
         self.sleep(100..=1200);
         signal(pid, libc::SIGCONT);
     }
 
-    fn cut(&mut self, site: &mut Site, side: &[usize], outbound: bool, inbound: bool) {
+    fn cut(&mut self, testbed: &mut Testbed, side: &[usize], outbound: bool, inbound: bool) {
         for &a in side {
-            for b in (0..site.replicas()).filter(|b| !side.contains(b)) {
+            for b in (0..testbed.replicas()).filter(|b| !side.contains(b)) {
                 if outbound {
-                    site.faults.cut(a, b).unwrap();
+                    testbed.faults.cut(a, b).unwrap();
                 }
                 if inbound {
-                    site.faults.cut(b, a).unwrap();
+                    testbed.faults.cut(b, a).unwrap();
                 }
             }
         }
         self.sleep(200..=1500);
-        site.faults.set_all(&self.noise).unwrap();
+        testbed.faults.set_all(&self.noise).unwrap();
     }
 
     fn sleep(&mut self, range_ms: RangeInclusive<u64>) {

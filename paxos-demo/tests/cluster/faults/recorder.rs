@@ -1,7 +1,7 @@
 //! Clients that record a history for the linearizability checker. All sessions share one socket and one thread.
 //!
 //! Each client has one request in flight, on one of a dozen shared keys. Keys are retired regularly, so that
-//! a request with an unknown outcome overlaps few others ([`paxos_demo::linearize::number`]). Clients also
+//! a request with an unknown outcome overlaps few others ([`paxos_demo::simulate::linearize::number`]). Clients also
 //! write some write-once keys, which must exist at the end of the run.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 use electrode::abi::HEADER_BYTES;
 use electrode_replica::client::read_batch::ReadBatcher;
 use electrode_replica::wire::message::{ClientReply, Packet};
-use paxos_demo::cluster::Cluster;
-use paxos_demo::linearize::number::{Answer, NumberOperation, Request};
-use paxos_demo::session::{Group, RequestError, Session, Step};
-use paxos_demo::state_machine::{Command, Outcome};
+use paxos_demo::lab::cluster::Cluster;
+use paxos_demo::simulate::linearize::number::{Answer, NumberOperation, Request};
+use paxos_demo::store::session::{Group, RequestError, Session, Step};
+use paxos_demo::store::{Command, Outcome};
 
 /// Keys in use at a time.
 const KEYS: usize = 12;
@@ -164,7 +164,7 @@ impl Run {
             let now = Instant::now();
             while self.timers.first().is_some_and(|(at, _)| *at <= now) {
                 let Some((_, i)) = self.timers.pop_first() else { break };
-                self.on_time(i, now, stopping);
+                self.on_timer(i, now, stopping);
             }
             let members = self.groups[0].members();
             self.read_batches.send(&self.groups[0], now, |member, batch| {
@@ -188,7 +188,7 @@ impl Run {
         self.start.elapsed().as_nanos() as u64
     }
 
-    fn on_time(&mut self, i: usize, now: Instant, stopping: bool) {
+    fn on_timer(&mut self, i: usize, now: Instant, stopping: bool) {
         let client = &mut self.clients[i];
         if !client.session.is_busy() {
             if !stopping {
@@ -338,13 +338,13 @@ pub fn encode(key: &[u8], request: Request) -> Vec<u8> {
 }
 
 pub fn decode(result: &[u8]) -> Answer {
-    match Outcome::parse(result).expect("a result") {
+    match Outcome::parse(result).expect("the result is well-formed") {
         Outcome::Absent => Answer::Absent,
         Outcome::Done => Answer::Done,
         Outcome::Integer(number) => Answer::Number(number),
-        Outcome::Value(value) => Answer::Number(
-            std::str::from_utf8(value).unwrap().parse().expect("numbers are all that is written"),
-        ),
+        Outcome::Value(value) => {
+            Answer::Number(std::str::from_utf8(value).unwrap().parse().expect("clients write only numbers"))
+        }
         other => panic!("{other:?} is an unexpected response"),
     }
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use super::Site;
+use super::Testbed;
 use super::recorder::Recorder;
 use super::{ALL_FAULTS, exclusive, record, run, seed, verify};
 use crate::harness::*;
@@ -26,18 +26,18 @@ fn old_program() -> PathBuf {
 }
 
 /// Exercises the clients of both releases and every member's Redis port.
-fn exercise_clients(site: &Site, round: usize) {
+fn exercise_clients(testbed: &Testbed, round: usize) {
     for (program, other) in [(program(), old_program()), (old_program(), program())] {
         let value = format!("{round} of {}", program.display());
-        assert_eq!(client(site, &program, &["put", "release", &value]), "OK");
-        assert_eq!(client(site, &other, &["get", "release"]), value);
-        assert_eq!(client(site, &other, &["delete", "release"]), "1");
-        let status = client(site, &program, &["status"]);
-        assert_eq!(status.lines().count(), site.replicas(), "{status}");
-        client(site, &program, &["status", "--json"]);
+        assert_eq!(client(testbed, &program, &["put", "release", &value]), "OK");
+        assert_eq!(client(testbed, &other, &["get", "release"]), value);
+        assert_eq!(client(testbed, &other, &["delete", "release"]), "1");
+        let status = client(testbed, &program, &["status"]);
+        assert_eq!(status.lines().count(), testbed.replicas(), "{status}");
+        client(testbed, &program, &["status", "--json"]);
     }
-    for id in 0..site.replicas() {
-        let mut redis = connect_redis(&site.cluster, id);
+    for id in 0..testbed.replicas() {
+        let mut redis = connect_redis(&testbed.cluster, id);
         let (key, large) = (format!("redis{round}-{id}"), "x".repeat(LARGE_BYTES / 8));
         assert_eq!(redis.call(&["SET", &key, "41", "NX", "PX", "100000"]), "+OK");
         assert_eq!(redis.call(&["INCR", &key]), ":42");
@@ -48,103 +48,103 @@ fn exercise_clients(site: &Site, round: usize) {
 }
 
 /// Runs `program client`, asserts success and returns stdout. `status` succeeds only if all members respond.
-fn client(site: &Site, program: &Path, request: &[&str]) -> String {
+fn client(testbed: &Testbed, program: &Path, request: &[&str]) -> String {
     let mut command = Command::new(program);
-    command.arg("client").arg("--config").arg(site.cluster.config_path());
-    command.arg("--netns").arg(site.cluster.client_netns().expect("tests on virtual hosts"));
+    command.arg("client").arg("--config").arg(testbed.cluster.config_path());
+    command.arg("--netns").arg(testbed.cluster.client_netns().expect("the cluster runs on virtual hosts"));
     stdout(&succeed(command.args(request))).trim_end().to_owned()
 }
 
 /// Restarts a replica with another binary as an operator would, and waits until the next one is safe to stop.
-fn replace(site: &mut Site, id: usize, program: &Path) {
+fn replace(testbed: &mut Testbed, id: usize, program: &Path) {
     println!("replica {id} restarts as {}", program.display());
-    signal(site.cluster.pid(id).unwrap(), libc::SIGTERM);
-    wait_until("the replica to exit", || site.cluster.has_ended(id));
-    site.cluster.kill(id).unwrap();
-    site.cluster.use_program(id, program.to_owned());
-    site.cluster.restart(id).unwrap();
-    client(site, &crate::common::program(), &["status", "--wait", "safe"]);
-    await_serving(&mut site.cluster, |_| true);
+    signal(testbed.cluster.pid(id).unwrap(), libc::SIGTERM);
+    wait_until("the replica to exit", || testbed.cluster.has_ended(id));
+    testbed.cluster.kill(id).unwrap();
+    testbed.cluster.use_program(id, program.to_owned());
+    testbed.cluster.restart(id).unwrap();
+    client(testbed, &crate::common::program(), &["status", "--wait", "safe"]);
+    await_serving(&mut testbed.cluster, |_| true);
 }
 
 /// Replaces all members, the leader last.
-fn replace_all(site: &mut Site, program: &Path, recorder: &Recorder) {
-    let leader = poll_leader(&site.cluster).expect("all are in normal operation");
-    for round in 1..=site.replicas() {
-        replace(site, (leader + round) % site.replicas(), program);
-        exercise_clients(site, round);
+fn replace_all(testbed: &mut Testbed, program: &Path, recorder: &Recorder) {
+    let leader = poll_leader(&testbed.cluster).expect("all are in normal operation");
+    for round in 1..=testbed.replicas() {
+        replace(testbed, (leader + round) % testbed.replicas(), program);
+        exercise_clients(testbed, round);
         let target = recorder.answered() + RESPONSES_MIN;
         wait_until("responses", || recorder.answered() >= target);
     }
 }
 
 /// Returns the names of each member's snapshot files.
-fn snapshots(site: &Site) -> Vec<BTreeSet<OsString>> {
-    let dir = site.cluster.config_path();
+fn snapshots(testbed: &Testbed) -> Vec<BTreeSet<OsString>> {
+    let dir = testbed.cluster.config_path();
     let snapshots_of = |id| {
         let files = std::fs::read_dir(dir.with_file_name(format!("replica-{id}"))).unwrap();
         let names = files.map(|file| file.unwrap().file_name());
         names.filter(|name| name.to_string_lossy().starts_with("snapshot-")).collect()
     };
-    (0..site.replicas()).map(snapshots_of).collect()
+    (0..testbed.replicas()).map(snapshots_of).collect()
 }
 
 /// Writes until every member has a new snapshot, for the other release to read.
-fn write_until_snapshots(site: &Site) {
-    let before = snapshots(site);
-    let mut client = site.cluster.client().unwrap();
+fn write_until_snapshots(testbed: &Testbed) {
+    let before = snapshots(testbed);
+    let mut client = testbed.cluster.client().unwrap();
     wait_until("snapshots", || {
         client.put(b"large", &[b'x'; LARGE_BYTES]).unwrap();
-        snapshots(site).iter().zip(&before).all(|(now, before)| now != before)
+        snapshots(testbed).iter().zip(&before).all(|(now, before)| now != before)
     });
 }
 
 /// Repeated warnings would hide important ones.
-fn assert_few_warnings(site: &Site) {
-    for id in 0..site.replicas() {
-        let log = replica_log(&site.cluster, id);
+fn assert_few_warnings(testbed: &Testbed) {
+    for id in 0..testbed.replicas() {
+        let log = replica_log(&testbed.cluster, id);
         let warnings: Vec<_> =
             log.lines().filter(|line| line.starts_with("warning: ") || line.contains(" WARN ")).collect();
         assert!(warnings.len() <= WARNINGS_MAX, "replica {id} logged too many warnings: {warnings:#?}");
     }
 }
 
-fn start_old_release(durability: Durability, backend: BackendChoice) -> Site {
+fn start_old_release(durability: Durability, backend: BackendChoice) -> Testbed {
     let resp_port = Some(free_ports(3));
-    Site::start(Spec { durability, resp_port, program: old_program(), ..virtual_hosts(3, backend) })
+    Testbed::start(Spec { durability, resp_port, program: old_program(), ..virtual_hosts(3, backend) })
 }
 
 fn upgrade_and_back(durability: Durability, backend: BackendChoice) {
     let _exclusive = exclusive();
     let (seed, old, new) = (seed(), old_program(), program());
-    let mut site = start_old_release(durability, backend);
-    let recorder = record(&site, 24, Duration::from_millis(2), seed);
+    let mut testbed = start_old_release(durability, backend);
+    let recorder = record(&testbed, 24, Duration::from_millis(2), seed);
     for program in [&new, &old, &new] {
         if durability == Durability::Disk {
-            write_until_snapshots(&site);
+            write_until_snapshots(&testbed);
         }
-        replace_all(&mut site, program, &recorder);
+        replace_all(&mut testbed, program, &recorder);
     }
-    assert_few_warnings(&site);
-    upgrade_protocol(&mut site);
-    verify(site, recorder);
+    assert_few_warnings(&testbed);
+    upgrade_protocol(&mut testbed);
+    verify(testbed, recorder);
 }
 
 /// Only `member upgrade` raises the protocol version, which rules out a downgrade.
-fn upgrade_protocol(site: &mut Site) {
-    let count = |site: &Site, version| {
-        client(site, &program(), &["status"]).matches(&format!("protocol version {version}")).count()
+fn upgrade_protocol(testbed: &mut Testbed) {
+    let count = |testbed: &Testbed, version| {
+        client(testbed, &program(), &["status"]).matches(&format!("protocol version {version}")).count()
     };
     // A release that has the command starts its groups at version 3.
     let has_upgrade =
         Command::new(old_program()).args(["member", "upgrade", "--help"]).output().unwrap().status.success();
-    assert_eq!(count(site, if has_upgrade { 3 } else { 1 }), site.replicas());
+    assert_eq!(count(testbed, if has_upgrade { 3 } else { 1 }), testbed.replicas());
     let mut upgrade = Command::new(program());
-    upgrade.args(["member", "upgrade", "--config"]).arg(site.cluster.config_path());
-    upgrade.arg("--netns").arg(host_netns(&site.cluster, 0).path());
+    upgrade.args(["member", "upgrade", "--config"]).arg(testbed.cluster.config_path());
+    upgrade.arg("--netns").arg(host_netns(&testbed.cluster, 0).path());
     assert!(upgrade.status().unwrap().success());
-    wait_until("the new version", || count(site, 3) == site.replicas());
-    exercise_clients(site, 0);
+    wait_until("the new version", || count(testbed, 3) == testbed.replicas());
+    exercise_clients(testbed, 0);
 }
 
 /// Injects all faults into an authenticated, half-upgraded cluster. Both releases must reach the same state.
@@ -153,9 +153,9 @@ fn mixed_faults_half_upgraded(durability: Durability, backend: BackendChoice) {
     spec.durability = durability;
     spec.authenticated = true;
     spec.program = old_program();
-    run(spec, ALL_FAULTS, |site| {
+    run(spec, ALL_FAULTS, |testbed| {
         for id in [0, 3] {
-            replace(site, id, &program());
+            replace(testbed, id, &program());
         }
     });
 }
@@ -164,39 +164,39 @@ fn mixed_faults_half_upgraded(durability: Durability, backend: BackendChoice) {
 fn watch_needs_full_upgrade(durability: Durability, backend: BackendChoice) {
     let _exclusive = exclusive();
     let (old, new) = (old_program(), program());
-    let mut site = start_old_release(durability, backend);
-    let watch = |site: &Site, id| {
-        let mut client = connect_redis(&site.cluster, id);
+    let mut testbed = start_old_release(durability, backend);
+    let watch = |testbed: &Testbed, id| {
+        let mut client = connect_redis(&testbed.cluster, id);
         let reply = client.call(&["WATCH", "k"]);
         (reply, client)
     };
     for id in [2, 0, 1] {
-        replace(&mut site, id, &new);
+        replace(&mut testbed, id, &new);
         if id != 1 {
-            let (reply, _) = watch(&site, id);
+            let (reply, _) = watch(&testbed, id);
             assert!(reply.starts_with("-ERR this command requires that every replica"), "{reply}");
         }
     }
     let mut client = wait_for("a watched key", || {
-        let (reply, client) = watch(&site, 0);
+        let (reply, client) = watch(&testbed, 0);
         (reply == "+OK").then_some(client)
     });
     client.send(b"MULTI\r\nSET k v\r\nEXEC\r\n");
     assert_eq!([0; 4].map(|_| client.reply()), ["+OK", "+QUEUED", "*1", "+OK"]);
 
-    await_agreement(&mut site.cluster);
-    signal(site.cluster.pid(2).unwrap(), libc::SIGTERM);
-    wait_until("the replica to exit", || site.cluster.has_ended(2));
-    site.cluster.kill(2).unwrap();
-    site.cluster.use_program(2, old);
-    site.cluster.restart(2).unwrap();
-    wait_until("the old release to exit", || site.cluster.has_ended(2));
-    let log = site.cluster.log_tail(2).unwrap();
+    await_agreement(&mut testbed.cluster);
+    signal(testbed.cluster.pid(2).unwrap(), libc::SIGTERM);
+    wait_until("the replica to exit", || testbed.cluster.has_ended(2));
+    testbed.cluster.kill(2).unwrap();
+    testbed.cluster.use_program(2, old);
+    testbed.cluster.restart(2).unwrap();
+    wait_until("the old release to exit", || testbed.cluster.has_ended(2));
+    let log = testbed.cluster.log_tail(2).unwrap();
     assert!(log.contains("schema 4, this program writes 3"), "{log}");
-    site.cluster.kill(2).unwrap();
-    site.cluster.use_program(2, new);
-    site.cluster.restart(2).unwrap();
-    await_agreement(&mut site.cluster);
+    testbed.cluster.kill(2).unwrap();
+    testbed.cluster.use_program(2, new);
+    testbed.cluster.restart(2).unwrap();
+    await_agreement(&mut testbed.cluster);
 }
 
 macro_rules! with_another_release {

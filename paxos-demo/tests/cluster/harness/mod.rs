@@ -11,14 +11,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use electrode::fabric::NetNs;
+pub use electrode_replica::ClusterConfig;
 pub use electrode_replica::Durability;
+pub use electrode_replica::client::node_status::NodeStatus;
+pub use electrode_replica::core::status::RoleName;
 pub use electrode_testkit::{by_tier, require_root};
 pub use paxos_demo::cli::BackendChoice;
-pub use paxos_demo::config::ClusterConfig;
 pub use paxos_demo::lab::cluster::{Cluster, Spec};
-pub use paxos_demo::node::NodeStatus;
-pub use paxos_demo::status::RoleName;
-pub use paxos_demo::stop::Stop;
+pub use paxos_demo::lab::stop::Stop;
 pub use paxos_demo::store::client::Client;
 use serde::de::DeserializeOwned;
 

@@ -38,29 +38,29 @@ over_both_backends!(unreachable_member_is_reported);
 /// leader reports the member, and the member reports its peers after a restart.
 fn blocked_port_is_reported(backend: BackendChoice) {
     let (mut cluster, mut client, leader) = warmed_up(virtual_hosts(MEMBERS, backend));
-    let closed = (leader + 1) % MEMBERS;
-    let own = cluster.config().replicas[closed];
+    let blocked = (leader + 1) % MEMBERS;
+    let address = cluster.config().replicas[blocked];
     let drop_rule = format!(
         "add table inet t; add chain inet t in {{ type filter hook input priority 0; }}; \
          add rule inet t in udp dport {} drop",
-        own.port()
+        address.port()
     );
     under_load(cluster.client().unwrap(), || {
-        nft(&cluster, closed, &drop_rule);
-        wait_for_log(&cluster, leader, &format!("replica {closed} does not respond"));
-        cluster.kill(closed).unwrap();
-        cluster.restart(closed).unwrap();
+        nft(&cluster, blocked, &drop_rule);
+        wait_for_log(&cluster, leader, &format!("replica {blocked} does not respond"));
+        cluster.kill(blocked).unwrap();
+        cluster.restart(blocked).unwrap();
         wait_for_log(
             &cluster,
-            closed,
+            blocked,
             "does not respond: check that it is running, that firewalls allow UDP in both directions",
         );
         wait_for_log(
             &cluster,
-            closed,
-            &format!("Local address {own}, remote address {}", cluster.config().replicas[leader]),
+            blocked,
+            &format!("Local address {address}, remote address {}", cluster.config().replicas[leader]),
         );
-        nft(&cluster, closed, "delete table inet t");
+        nft(&cluster, blocked, "delete table inet t");
         await_ready(&mut cluster);
     });
     let acks = write_and_verify(&cluster, &mut client, 2);
@@ -119,13 +119,15 @@ fn recreated_interface_is_reattached(backend: BackendChoice) {
         let mac = fabric.host(host).mac().map(|byte| format!("{byte:02x}")).join(":");
         let switch = fabric.switch().path();
         let peer = format!("type veth peer name {port} netns {}", switch.display());
-        let plug = format!("link set {port} master {} up", fabric.bridge_name());
+        let attach_to_bridge = format!("link set {port} master {} up", fabric.bridge_name());
         under_load(cluster.client().unwrap(), || {
             ip(&cluster, host, "link delete eth0");
             ip(&cluster, host, &format!("link add eth0 address {mac} {peer}"));
             ip(&cluster, host, &format!("address add {addr}/24 dev eth0"));
             ip(&cluster, host, "link set eth0 up");
-            assert!(fabric.switch().command("ip").args(plug.split(' ')).status().unwrap().success());
+            assert!(
+                fabric.switch().command("ip").args(attach_to_bridge.split(' ')).status().unwrap().success()
+            );
         });
         if backend == BackendChoice::Udp {
             write_and_verify(&cluster, &mut client, 2 + round as u8);
@@ -170,7 +172,7 @@ fn neighbours_resync_after_netlink_overflow(backend: BackendChoice) {
         let sockets =
             netns.run(|| std::fs::read_to_string("/proc/thread-self/net/netlink")).unwrap().unwrap();
         let drops = |line: &str| line.split_whitespace().nth(8).is_some_and(|drops| drops.parse() != Ok(0));
-        assert!(sockets.lines().skip(1).any(drops), "nothing got lost: {sockets}");
+        assert!(sockets.lines().skip(1).any(drops), "no netlink socket overflowed: {sockets}");
     }
     let acks = write_and_verify(&cluster, &mut client, 2);
     assert!(backend == BackendChoice::Udp || covers_most_writes(acks), "{acks} acks");
@@ -201,8 +203,8 @@ fn addresses_move_to_other_devices(backend: BackendChoice) {
             if address_device == "upper" {
                 // Otherwise the macvlan's parent answers its ARP requests.
                 let netns = host_netns(&cluster, host);
-                let strict = || std::fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1");
-                netns.run(strict).unwrap().unwrap();
+                let set_arp_ignore = || std::fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1");
+                netns.run(set_arp_ignore).unwrap().unwrap();
             }
             for other in (0..=MEMBERS).filter(|other| *other != host) {
                 ip(&cluster, other, "neigh flush all");
@@ -237,10 +239,10 @@ fn source_based_routes_are_followed(backend: BackendChoice) {
     let spec = Spec { resp_port: Some(free_ports(MEMBERS as u16)), ..virtual_hosts(MEMBERS, backend) };
     let (cluster, mut client, _) = warmed_up(spec);
     for host in 0..MEMBERS {
-        let own = cluster.config().replicas[host].ip();
+        let address = cluster.config().replicas[host].ip();
         under_load(cluster.client().unwrap(), || {
             ip(&cluster, host, "route add 10.76.0.0/24 dev eth0 table 100");
-            ip(&cluster, host, &format!("rule add from {own} lookup 100"));
+            ip(&cluster, host, &format!("rule add from {address} lookup 100"));
             ip(&cluster, host, "route del 10.76.0.0/24 dev eth0");
             ip(&cluster, host, "route add unreachable 10.76.0.0/24");
         });

@@ -30,7 +30,7 @@ pub fn propose(bounds: &Bounds, state: &mut State, at: Id) {
     state.network.send_prepare(Prepare { from: at, view, leader_epoch, op, value });
     if bounds.state_transfer {
         let log = state.at(at).process.log;
-        state.network.send_offer(Offer { kind: OfferKind::State, view, leader_epoch, log });
+        state.network.send_offer(Offer { kind: OfferKind::NewState, view, leader_epoch, log });
     }
 }
 
@@ -82,11 +82,11 @@ pub fn commit(bounds: &Bounds, state: &mut State) {
         let (view, leader_epoch) = (replica.process.view, replica.process.leader_epoch);
         let log = replica.process.log;
         for (op, value) in (1..).zip(log.iter()) {
-            let own = bounds.durability == Durability::Memory || replica.disk.log.last_op() >= op;
-            let votes = usize::from(own) + voters(bounds, state, leader, op);
-            let enough = if bounds.bug == Some(Bug::A6) { 2 } else { state.quorum() };
+            let counts_itself = bounds.durability == Durability::Memory || replica.disk.log.last_op() >= op;
+            let acks = usize::from(counts_itself) + count_acks(bounds, state, leader, op);
+            let threshold = if bounds.bug == Some(Bug::A6) { 2 } else { state.quorum() };
             let commit = Commit { op, value, view, leader_epoch };
-            if votes >= enough
+            if acks >= threshold
                 && let Err(index) = state.committed.binary_search(&commit)
             {
                 state.committed.insert(index, commit);
@@ -96,7 +96,7 @@ pub fn commit(bounds: &Bounds, state: &mut State) {
 }
 
 /// L2: counts the distinct peers with a valid ack for `op`.
-fn voters(bounds: &Bounds, state: &State, leader: Id, op: Op) -> usize {
+fn count_acks(bounds: &Bounds, state: &State, leader: Id, op: Op) -> usize {
     let process = &state.at(leader).process;
     let mut voters: Vec<Id> = state
         .network

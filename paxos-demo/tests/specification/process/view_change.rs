@@ -93,7 +93,7 @@ pub fn lead(bounds: &Bounds, state: &mut State, at: Id, others: &[Vote]) {
     process.status = Status::Normal;
     process.leader_epoch = process.incarnation;
     let offer = Offer {
-        kind: OfferKind::Start,
+        kind: OfferKind::StartView,
         view: process.view,
         leader_epoch: process.leader_epoch,
         log: process.log,
@@ -115,10 +115,10 @@ pub fn install(bounds: &Bounds, state: &mut State, at: Id, offer: Offer) -> bool
     let new = offer.view > process.view || (offer.view == process.view && process.status != Status::Normal);
     let same = offer.view == process.view && process.status == Status::Normal;
     let reinstalls = match offer.kind {
-        OfferKind::Start => bounds.bug == Some(Bug::P4),
-        OfferKind::State => bounds.bug == Some(Bug::P5),
+        OfferKind::StartView => bounds.bug == Some(Bug::P4),
+        OfferKind::NewState => bounds.bug == Some(Bug::P5),
     };
-    let append = same && offer.kind == OfferKind::State;
+    let append = same && offer.kind == OfferKind::NewState;
     if !(new || append || (same && reinstalls)) {
         return false;
     }
@@ -135,7 +135,7 @@ pub fn install(bounds: &Bounds, state: &mut State, at: Id, offer: Offer) -> bool
         // A NewState of the same view only appends.
         return false;
     }
-    if new && bounds.bug == Some(Bug::B2) && offer.kind == OfferKind::State {
+    if new && bounds.bug == Some(Bug::B2) && offer.kind == OfferKind::NewState {
         log = own;
         offer.log.iter().skip(own.last_op().into()).for_each(|value| log.append(value));
     }

@@ -182,7 +182,7 @@ fn replacing_a_live_member_and_restoring_it_resets_both_ends() {
 }
 
 #[test]
-fn the_journal_yields_to_entries_that_were_stored_before_their_term() {
+fn journal_does_not_overwrite_stored_entries_of_later_term() {
     let mut group = group_with_journal();
     let storage = group.crash(2);
     storage.wl().append(&[Entry { index: 2, term: 2, ..Entry::default() }]).unwrap();

@@ -211,7 +211,7 @@ impl Group {
         }
     }
 
-    /// Enough steps for anything that needs no retransmission. A planted bug gets time for some.
+    /// Runs enough steps for anything that needs no retransmission. With a planted bug, it also allows for retransmissions.
     fn run_briefly(&mut self, ids: &[u64]) {
         let mut rounds = 0..if super::planted_bug::PLANT.get().is_some() { 2000 } else { 100 };
         self.run(ids, |_| rounds.next().is_none());
@@ -252,7 +252,7 @@ impl Group {
         self.members.values_mut().for_each(|member| member.node.set_members(self.addresses.clone()).unwrap());
     }
 
-    /// Proposes a change at member 1. Several steps enter a joint configuration, and none leave it.
+    /// Proposes a change at member 1. Several steps enter a joint configuration, and an empty list leaves it.
     fn propose_change(&mut self, steps: &[(ConfChangeType, u64)]) {
         let changes = steps.iter().map(|(kind, id)| raft_proto::new_conf_change_single(*id, *kind)).collect();
         let transition =

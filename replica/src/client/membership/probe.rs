@@ -19,7 +19,7 @@ pub(super) struct MemberProbe {
     pub nonce: u64,
     /// The incarnation and commit number of each member.
     seen: BTreeMap<ReplicaId, (u32, OpNumber)>,
-    /// How often each member has sent its list since it last responded to a change.
+    /// How many probes each member has responded to since it last responded to a change request.
     skipped: BTreeMap<ReplicaId, u8>,
     pub responders: BTreeMap<ReplicaId, SocketAddr>,
     pub removed: ReplicaSet,

@@ -6,7 +6,7 @@ use electrode::abi::Header;
 use electrode::auth::{Cipher, Key};
 use zerocopy::FromBytes;
 
-use crate::client::queue::lock;
+use crate::util::lock;
 
 #[derive(Debug)]
 enum Protection {
@@ -48,8 +48,8 @@ impl Credential {
         }
     }
 
-    /// Decrypts a reply in place if the key encrypts. Returns whether the reply is usable.
-    /// Unless `from_clients`, it must name a member, so that a reflected request is dropped.
+    /// Decrypts a reply in place if the key encrypts. Returns whether the reply is usable. Unless
+    /// `from_clients` is set, the sender must be a member, so that a reflected request is dropped.
     pub fn open(&self, datagram: &mut [u8], from_clients: bool) -> bool {
         match self.0.get().map(lock).as_deref() {
             Some(Protection::Encryption(cipher)) => {

@@ -17,7 +17,7 @@ use super::Group;
 use super::timer::PROBE_DIVISOR;
 use crate::wire::message::{WINDOW_FRAGMENTS, window_end};
 
-/// The fragments of a command per ack, and the fewest of a result per request.
+/// The number of command fragments per ack, and the minimum number of result fragments per request.
 pub(super) const BLOCK_FRAGMENTS: usize = 4;
 /// Half of the receive buffer that clients and replicas request.
 const WINDOW_BYTES_MAX: u64 = 2 << 20;

@@ -225,7 +225,7 @@ impl Group {
         self.append(out, false, body);
     }
 
-    /// Appends a datagram to `out`. `is_local`: it stays in this process.
+    /// Appends a datagram to `out`. If `is_local`, the datagram stays in this process and is not encrypted.
     pub(super) fn append(&self, out: &mut Vec<u8>, is_local: bool, body: impl FnOnce(&mut Vec<u8>)) {
         self.key.seal(self.append_unsealed(out, body), is_local);
     }
@@ -256,7 +256,7 @@ impl Group {
         self.key.seal(out, false);
     }
 
-    /// Like [`Self::encode_request`], but leaves the key to [`Self::seal_copy`].
+    /// Like [`Self::encode_request`], but leaves authentication and encryption to [`Self::seal_copy`].
     pub(super) fn prepare_request(&self, request: &ClientRequest<'_>, out: &mut Vec<u8>) {
         out.clear();
         self.append_unsealed(out, |out| {

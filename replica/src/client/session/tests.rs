@@ -163,7 +163,7 @@ fn retries_back_off_and_differ_only_in_attempt() {
                 assert_eq!(as_first_attempt(&session), first);
             }
             Step::Failed(error) => break error,
-            Step::Done => panic!("nobody answered"),
+            Step::Done => panic!("no member responded"),
         }
     };
     assert_eq!(sent_at, [100, 200, 400, 800]);
@@ -328,7 +328,7 @@ fn malformed_datagrams_are_rejected() {
     for cut in 0..packet(&session).len() {
         assert_eq!(group.parse(&packet(&session)[..cut]), None);
     }
-    assert_eq!(group.parse_reply(packet(&session)), None, "a request is no reply");
+    assert_eq!(group.parse_reply(packet(&session)), None, "a request is not a reply");
 }
 
 #[test]
@@ -337,13 +337,13 @@ fn reads_are_numbered_separately_and_keep_session() {
     let mut session = Session::<()>::new(0);
     let start = Instant::now();
     let id = session.id();
-    for (verb, number) in [
+    for (kind, number) in [
         (RequestKind::Write, 1),
         (RequestKind::Read, READ | 1),
         (RequestKind::Read, READ | 2),
         (RequestKind::Write, 2),
     ] {
-        session.begin_as(&group, verb, b"command", start);
+        session.begin_as(&group, kind, b"command", start);
         let Some(Packet::Request(request)) = group.parse(packet(&session)) else { panic!() };
         assert_eq!(request.request, number);
         assert_eq!(
@@ -353,10 +353,10 @@ fn reads_are_numbered_separately_and_keep_session() {
     }
     // A read that times out has no effect, so the session keeps its ID.
     let late = start + TIMEOUT;
-    for (number, is_answered) in [(READ | 3, false), (READ | 4, true)] {
+    for (number, has_response) in [(READ | 3, false), (READ | 4, true)] {
         session.begin_as(&group, RequestKind::Read, b"command", start);
         let unknown = reply_to(&session, number, ReplyStatus::SessionUnknown, 0);
-        if is_answered {
+        if has_response {
             assert!(matches!(session.on_reply(&group, &unknown, start), Step::Wait(_)));
         }
         assert!(matches!(session.on_time(&group, late), Step::Failed(RequestError::TryAgain { .. })));
@@ -412,7 +412,7 @@ fn evicted_ticket_retries_until_timeout() {
         assert_eq!(session.id(), 7);
         match session.on_time(&group, session.resend_at()) {
             Step::Failed(error) => return assert_eq!(error, RequestError::SessionLost),
-            Step::Done => panic!("nobody answered"),
+            Step::Done => panic!("no member responded"),
             Step::Send | Step::Wait(_) => {}
         }
     }

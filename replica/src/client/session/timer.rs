@@ -11,7 +11,7 @@ use super::route::Route;
 pub(super) const PROBE_DIVISOR: u32 = 16;
 /// A retry waits for at most this many round trips, unless the configured interval is longer.
 const ROUND_TRIPS_MAX: u32 = 3;
-/// Measurements leave room for this many intervals before the request's deadline.
+/// A measured retry interval is capped so that this many fit in the request timeout.
 const INTERVALS_MIN: u32 = 4;
 
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(super) struct RetryTimer {
     /// When a request that fits a datagram is repeated to the same member, before the first retry.
     probe_at: Option<Instant>,
     /// When the request started or was last resent after a refusal. `None` after the first response.
-    waits_since: Option<Instant>,
+    waiting_since: Option<Instant>,
     /// The response times of writes and of reads that cross the network.
     response_times: [ResponseTime; 2],
 }
@@ -45,7 +45,7 @@ impl RetryTimer {
             base_interval: Duration::ZERO,
             tries: 0,
             probe_at: None,
-            waits_since: None,
+            waiting_since: None,
             response_times: Default::default(),
         }
     }
@@ -92,7 +92,7 @@ impl RetryTimer {
         retransmit_at: Option<Instant>,
         now: Instant,
     ) {
-        (self.started, self.waits_since, self.is_read, self.tries) = (now, Some(now), is_read, 1);
+        (self.started, self.waiting_since, self.is_read, self.tries) = (now, Some(now), is_read, 1);
         self.base_interval = if route.is_local() {
             group.retry()
         } else {
@@ -153,7 +153,7 @@ impl RetryTimer {
     pub fn on_retry(&mut self, group: &Group, follows_response: bool, now: Instant) {
         self.tries += 1;
         if follows_response {
-            self.waits_since = self.waits_since.and(Some(now));
+            self.waiting_since = self.waiting_since.and(Some(now));
         }
         self.postpone(group, now);
         self.interval = (self.interval * 2).min(group.retry() * 8).max(self.base_interval);
@@ -164,7 +164,7 @@ impl RetryTimer {
     /// Time spent on an unreachable member is not sampled. It is a multiple of the retry interval, which
     /// would then grow with every request.
     pub fn on_response(&mut self, route: &Route, leader: usize, now: Instant) -> Option<Instant> {
-        let since = self.waits_since.take().filter(|_| !route.is_local())?;
+        let since = self.waiting_since.take().filter(|_| !route.is_local())?;
         if [leader, route.target()].contains(&route.first_sent_to()) {
             self.response_times[usize::from(self.is_read)].record(now - self.started, self.tries > 1);
         }

@@ -48,8 +48,8 @@ pub fn apply(path: &Path, step: Step, encrypt: Option<bool>) -> Result<KeyFile, 
     let path = path.canonicalize().map_err(|source| KeyFileError::Read { path: path.to_owned(), source })?;
     let owner = open(&path)?.1;
     let mut file = KeyFile::load(&path)?;
-    let fresh = random_secret()?;
-    change(&mut file, step, &fresh, encrypt)
+    let new_secret = random_secret()?;
+    change(&mut file, step, &new_secret, encrypt)
         .map_err(|reason| KeyFileError::Step { path: path.clone(), reason })?;
     save(&path, &file, Some(owner))?;
     Ok(file)
@@ -74,8 +74,8 @@ pub fn write_client_keys(path: &Path, clients: &Path) -> Result<KeyIds, KeyFileE
     Ok(file.ids())
 }
 
-/// Applies a step in memory. `fresh` is the secret for a new key.
-fn change(file: &mut KeyFile, step: Step, fresh: &Secret, encrypt: Option<bool>) -> Result<(), String> {
+/// Applies a step in memory. Only `Step::Add` uses the secret.
+fn change(file: &mut KeyFile, step: Step, new_secret: &Secret, encrypt: Option<bool>) -> Result<(), String> {
     let ids = file.ids();
     let has = |id: u32| ids.accepts.contains(&id);
     match step {
@@ -87,7 +87,7 @@ fn change(file: &mut KeyFile, step: Step, fresh: &Secret, encrypt: Option<bool>)
             // The next ID has the other parity, even when it wraps.
             file.keys.push(new_key(
                 file.keys[0].id().wrapping_add(1),
-                fresh,
+                new_secret,
                 encrypt.unwrap_or(file.keys[0].encrypts()),
             ));
         }

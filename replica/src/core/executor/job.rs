@@ -23,7 +23,8 @@ use crate::wire::cancellation::Cancellation;
 
 /// A job ends once its results take this much.
 const RESULT_BYTES_MAX: usize = 4 << 20;
-/// After this many bytes of results that only the leader could send, the remaining reads go there without being executed.
+/// Once this many bytes of results were too large for a follower to send, the remaining reads are routed to
+/// the leader unexecuted.
 const WASTED_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]

@@ -68,7 +68,7 @@ impl Census {
         self.nonce
     }
 
-    /// A datagram of this group names a member as its sender. It need not be authentic, because it only delays a bootstrap.
+    /// Records a datagram of this group from `sender`. It need not be authentic, because it only delays a bootstrap.
     pub fn on_contact(&mut self, now: u64, sender: ReplicaId, members: usize) {
         if sender.index() >= members && !self.plants.has(Plant::O5) {
             self.contact = Some((self.contact.map_or(sender, |(earlier, _)| earlier.max(sender)), now));
@@ -142,7 +142,7 @@ mod tests {
         let sets = || (0..8).map(|mask| ReplicaSet::from_mask(mask << 1));
         let mut is_violated = false;
         for state in [(Leader, 0), (Follower, 9), (ViewChange, 9), (Recovering, 0), (Forming, 9)] {
-            for (survivors, reachable) in sets().flat_map(|one| sets().map(move |other| (one, other))) {
+            for (survivors, reachable) in sets().flat_map(|first| sets().map(move |second| (first, second))) {
                 let mut census = census(plants);
                 let nonce = census.nonce;
                 for peer in reachable.iter() {

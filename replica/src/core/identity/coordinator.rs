@@ -209,7 +209,7 @@ impl Coordinator {
     }
 }
 
-/// Puts the member first that holds the latest commit, and drops those whose logs belong to another history.
+/// Moves the member with the latest commit to the front, and drops those whose logs belong to another history.
 fn select_history(mut statuses: Vec<&RecoveryStatus>) -> Vec<&RecoveryStatus> {
     statuses.sort_by_key(|RecoveryStatus { identity, .. }| {
         let log = identity.log.position();

@@ -206,7 +206,7 @@ impl<M: StateMachine> Replica<M> {
             );
             self.on_admitted(from, before.is_some());
         }
-        self.handshake.on_welcomed(&mut self.ctx, &mut self.peers, from);
+        self.handshake.on_peer_responded(&mut self.ctx, &mut self.peers, from);
     }
 
     /// Carries out the verdicts for this member and a peer. Returns whether they can work together.
@@ -295,7 +295,7 @@ impl<M: StateMachine> Replica<M> {
         let Some(view) = verdict::rollback_view(ctx, state, expects, exchange.was_incomplete) else { return };
         let last = ctx.config.incarnation.max(expects.start.incarnation);
         // This is on disk before any peer admits the replica.
-        state.update_meta(ctx, |past| past.mark_rolled_back(last, view));
+        state.update_meta(ctx, |meta| meta.mark_rolled_back(last, view));
         if !std::mem::replace(&mut exchange.was_incomplete, true) {
             ctx.warn(Warning::Forgot { life: expects.start.incarnation });
             if state.is_normal() {
@@ -315,7 +315,7 @@ impl<M: StateMachine> Replica<M> {
             // This replica is likely to stop, so it changes nothing.
             self.ctx.awaits_peers_until = Some(self.ctx.now + 3 * self.ctx.config.hello_max_ns);
         } else if own.log.state != LogState::Incomplete {
-            self.state.update_meta(&mut self.ctx, |past| past.mark_log_incomplete());
+            self.state.update_meta(&mut self.ctx, |meta| meta.mark_log_incomplete());
             self.freeze_for(Intent::Recover { view: own.view });
         }
     }
@@ -366,7 +366,7 @@ impl<M: StateMachine> Replica<M> {
         }
         if self.reconcile(incarnation, theirs, None) && self.peers[from].is_admitted() {
             self.peers[from].set_checked_view(theirs.view);
-            self.handshake.on_welcomed(&mut self.ctx, &mut self.peers, from);
+            self.handshake.on_peer_responded(&mut self.ctx, &mut self.peers, from);
             if theirs.log.state == LogState::Intact {
                 self.peers.confirm(&mut self.ctx, &mut self.state, from);
             }
@@ -392,11 +392,11 @@ impl<M: StateMachine> Replica<M> {
 
     pub(in crate::core) fn identity_tick(&mut self) {
         let Self { ctx, state, peers, .. } = self;
-        let logged = state.meta().addresses.iter().map(|place| place.member);
-        let has_met_all = || {
+        let logged = state.meta().addresses.iter().map(|address| address.member);
+        let all_admitted = || {
             logged.chain(peers.others().iter()).all(|id| peers[id].is_admitted() || ctx.removed.contains(id))
         };
-        if ctx.awaits_peers_until.is_some_and(|until| ctx.now >= until || has_met_all()) {
+        if ctx.awaits_peers_until.is_some_and(|until| ctx.now >= until || all_admitted()) {
             ctx.awaits_peers_until = None;
             self.resume_view_change();
         }

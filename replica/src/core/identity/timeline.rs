@@ -67,7 +67,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Forgets what a recovery has given up, and repeats the handshake with every peer.
+    /// Discards the history that a recovery has abandoned, and repeats the handshake with every peer.
     pub(super) fn enter_timeline(&mut self, timeline: Timeline) {
         let Self { ctx, state, peers, .. } = self;
         state.enter_timeline(ctx, timeline);

@@ -96,24 +96,24 @@ pub fn rollback_view(
     expects: Expectation,
     was_incomplete: bool,
 ) -> Option<View> {
-    let (past, start) = (state.meta(), expects.start);
-    let knows_start = match past.starts.contains(start.id) {
-        _ if start.id != 0 && start.view < past.starts.recovered_view.max(past.timeline.view) => true,
-        Some(true) if start.id == past.starts.current() => return None,
+    let (meta, start) = (state.meta(), expects.start);
+    let knows_start = match meta.starts.contains(start.id) {
+        _ if start.id != 0 && start.view < meta.starts.recovered_view.max(meta.timeline.view) => true,
+        Some(true) if start.id == meta.starts.current() => return None,
         Some(is_known) => is_known && start.view <= state.view(),
         // Every peer tells a replacement its view, even one that never met the lost directory.
         None if start.incarnation == 0
-            && !(past.needs_recovery() && crate::core::is_replacement(ctx.config.born)) =>
+            && !(meta.needs_recovery() && crate::core::is_replacement(ctx.config.born)) =>
         {
             return None;
         }
-        None => past.has_incarnation(start.incarnation),
+        None => meta.has_incarnation(start.incarnation),
     };
     // A later view may have discarded ops.
     let must_hold = ctx.config.durable && !was_incomplete && state.last_normal_view() <= expects.view;
     // The peer that reported the rollback first may have been far behind.
-    let recovers_in = past.recovery_view(View(0));
-    let is_outdated = recovers_in > View(0) && expects.view > recovers_in;
+    let recovery_view = meta.recovery_view(View(0));
+    let is_outdated = recovery_view > View(0) && expects.view > recovery_view;
     (!knows_start || must_hold && state.last_op() < expects.held || is_outdated)
         .then(|| View(state.view().max(expects.view).max(start.view).0 + FORGOTTEN_VIEWS))
 }

@@ -29,11 +29,11 @@ impl Size for Assembly {
 impl Assembly {
     /// Appends the bytes that extend the contiguous prefix.
     fn extend(&mut self, offset: usize, bytes: &[u8]) {
-        let have = self.bytes.len();
-        if let Some(more) = have.checked_sub(offset).and_then(|known| bytes.get(known..)) {
+        let received = self.bytes.len();
+        if let Some(more) = received.checked_sub(offset).and_then(|known| bytes.get(known..)) {
             // Allocate at most twice what has arrived, and never more than the announced total.
-            if self.bytes.capacity() < have + more.len() {
-                self.bytes.reserve_exact(have.clamp(more.len(), self.total_bytes - have));
+            if self.bytes.capacity() < received + more.len() {
+                self.bytes.reserve_exact(received.clamp(more.len(), self.total_bytes - received));
             }
             self.bytes.extend_from_slice(more);
         }
@@ -106,7 +106,7 @@ impl Assemblies {
                 Assembly { total_bytes, ..Assembly::default() },
             );
         }
-        let have = self.0.grow(fragment.client, fragment.bytes.len(), |assembly| {
+        let received = self.0.grow(fragment.client, fragment.bytes.len(), |assembly| {
             if offset <= assembly.bytes.len() {
                 assembly.extend(offset, fragment.bytes);
                 assembly.merge_early();
@@ -115,17 +115,17 @@ impl Assemblies {
             }
             assembly.bytes.len()
         });
-        let have = have.unwrap_or(0);
-        if have < total_bytes {
-            return Added::Have(have as u32);
+        let received = received.unwrap_or(0);
+        if received < total_bytes {
+            return Added::Have(received as u32);
         }
         let whole = self.0.remove(fragment.client).expect("the entry exists");
         Added::Whole(whole.bytes)
     }
 
     /// The ack for a fragment that was just added. It lists the fragment's run and the nearest ones before it.
-    pub(crate) fn sack(&mut self, now: u64, fragment: &Fragment<'_>, have: u32) -> Sack {
-        let mut sack = Sack { received: have, ..Sack::default() };
+    pub(crate) fn sack(&mut self, now: u64, fragment: &Fragment<'_>, received: u32) -> Sack {
+        let mut sack = Sack { received, ..Sack::default() };
         if let Some(assembly) = self.0.get(now, fragment.client, fragment.request) {
             let runs = assembly.early.range(..fragment.offset as usize + fragment.bytes.len()).rev();
             for (range, (start, run)) in sack.ranges.iter_mut().zip(runs) {
@@ -305,16 +305,16 @@ mod tests {
                 assert!(end == bytes.len() || matches!(added, Added::Have(_)), "only the end completes it");
                 added
             };
-            let mut have = 0;
+            let mut received = 0;
             for (offset, length) in cuts.into_iter().filter(|(offset, _)| *offset < total) {
                 match send(&mut assemblies, offset, length) {
-                    Added::Have(next) => have = next,
+                    Added::Have(next) => received = next,
                     Added::Whole(whole) => { prop_assert_eq!(whole, bytes); return Ok(()); }
                 }
             }
             loop {
-                match send(&mut assemblies, have, 7) {
-                    Added::Have(next) => { prop_assert!(next > have); have = next; }
+                match send(&mut assemblies, received, 7) {
+                    Added::Have(next) => { prop_assert!(next > received); received = next; }
                     Added::Whole(whole) => { prop_assert_eq!(whole, bytes); break; }
                 }
             }

@@ -1,14 +1,15 @@
 //! Address validation for large results.
 //!
 //! The source address of a datagram can be forged, so the leader sends a window of fragments only to an address that has proved
-//! that it receives. Until then it responds to a `Have` with one short fragment of unpredictable length. The client's next `Have`
+//! that it receives. Until then it responds to a fragment ack with one short fragment of unpredictable
+//! length. The client's next ack
 //! states where that fragment ended, and so echoes the length. Clients of every release do this without knowing of validation.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher, RandomState};
 use std::net::SocketAddr;
 
-/// Longest fragment before validation. With its headers it takes 312 bytes, three times a `Have`.
+/// Longest fragment before validation. With its headers it takes 312 bytes, three times a fragment ack.
 const FRAGMENT_BYTES_MAX: u64 = 200;
 /// Consecutive lengths that a client must echo. A blind guess succeeds once in 200^4, or 1.6 billion, attempts.
 const ROUNDS: u8 = 4;
@@ -28,7 +29,7 @@ pub(super) struct Challenge {
     waived_until: u64,
 }
 
-/// What the leader may send in response to a `Have`.
+/// What the leader may send in response to a fragment ack.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Allowance {
     Nothing,

@@ -260,7 +260,7 @@ impl Planner<'_> {
 
     fn require_feasible(&mut self, member: ReplicaId, voters: ReplicaSet) -> Plan<()> {
         refuse_if(voters.is_empty(), ChangeRejection::Last(member))?;
-        // A new leader has not heard from its followers yet, and takes all members for responsive.
+        // A new leader has not heard from its followers yet, and assumes that all members are responsive.
         let is_new = self.ctx.now < self.membership.role_since + self.ctx.config.step_down_ns;
         let mut others = self.responsive().without(self.ctx.config.me).iter();
         if let Some(to) = others.find(|other| voters.contains(member) && !self.peers[*other].knows(member)) {
@@ -270,16 +270,20 @@ impl Planner<'_> {
             return report(ChangeProgress::Refused(ChangeRejection::Stranger { member, to }));
         }
         let healthy = self.responsive().iter().filter(|other| *other == member || self.lag(*other) == 0);
-        let Some(obstacle) = self.missing_quorum(voters, healthy.collect()) else { return Ok(()) };
-        wait_if(is_new, WaitReason::Others).and(report(ChangeProgress::Refused(obstacle)))
+        let Some(rejection) = self.missing_quorum(voters, healthy.collect()) else { return Ok(()) };
+        wait_if(is_new, WaitReason::Others).and(report(ChangeProgress::Refused(rejection)))
     }
 
     /// The error if `healthy` lacks a quorum of `voters` or of the current voters.
     fn missing_quorum(&self, voters: ReplicaSet, healthy: ReplicaSet) -> Option<ChangeRejection> {
         [voters, self.state.voters().voters()].into_iter().find_map(|voters| {
-            let (there, size, quorum) =
+            let (healthy_voters, size, quorum) =
                 (voters.intersection(healthy).len(), voters.len(), voters.len() / 2 + 1);
-            (there < quorum).then_some(ChangeRejection::Quorum { there, size, quorum })
+            (healthy_voters < quorum).then_some(ChangeRejection::Quorum {
+                there: healthy_voters,
+                size,
+                quorum,
+            })
         })
     }
 
@@ -287,10 +291,10 @@ impl Planner<'_> {
     /// because it may still be catching up. With `awaits_member` it is waited for.
     fn require_progress(&mut self, member: ReplicaId, voters: ReplicaSet, awaits_member: bool) -> Plan<()> {
         let (confirmed, timed_out) = self.poll_probe(Purpose::Vote(member));
-        let obstacle = self
+        let rejection = self
             .missing_quorum(voters, if voters.contains(member) { confirmed.with(member) } else { confirmed });
-        obstacle.map_or(Ok(()), |obstacle| refuse_if(timed_out, obstacle))?;
-        wait_if(obstacle.is_some() || (awaits_member && !confirmed.contains(member)), WaitReason::RollCall)?;
+        rejection.map_or(Ok(()), |rejection| refuse_if(timed_out, rejection))?;
+        wait_if(rejection.is_some() || (awaits_member && !confirmed.contains(member)), WaitReason::RollCall)?;
         self.membership.probes.remove(&Purpose::Vote(member));
         Ok(())
     }
@@ -342,7 +346,7 @@ impl Planner<'_> {
 
     /// The fragments of a command must stay adjacent in the log.
     fn require_command_boundary(&self) -> Plan<()> {
-        wait_if(self.pipeline.batcher.next_holds_part(), WaitReason::Other)
+        wait_if(self.pipeline.batcher.next_has_fragment(), WaitReason::Other)
     }
 
     /// The committed ops that a member lacks, apart from those that may be in transit.

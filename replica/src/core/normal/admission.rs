@@ -1,4 +1,5 @@
-//! The leader admits a write to the pipeline if it is new, meets its conditions and fits the state. No job runs meanwhile.
+//! Write admission. The leader admits a write to the pipeline if it is new, meets its conditions and fits the
+//! state size limit. No job runs meanwhile.
 
 use crate::core::peers::UNBOUNDED;
 use crate::core::plant::Plant;
@@ -113,7 +114,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// Logs that no copy of a write may be admitted any more, unless one was (W3).
+    /// Appends a cancellation, which bars all later copies of a write, unless a copy was already admitted (W3).
     pub(super) fn cancel_write(&mut self, caller: Caller, is_conditional: bool) {
         let is_evicted = match self.deduplicate(caller, is_conditional) {
             Dedup::Known => return,

@@ -1,6 +1,6 @@
 //! The divergence check finds the first op after which a follower's state differs from its leader's.
 //!
-//! The leader periodically broadcasts a [fingerprint](Service::fingerprint). A follower that has another one bisects the ops since
+//! The leader periodically broadcasts a [fingerprint](Service::fingerprint). A follower whose own differs bisects the ops since
 //! they last agreed. Nobody can tell which replica is right, and stopping the followers could lose the group, so it only warns.
 
 use electrode::types::{OpNumber, ReplicaId};

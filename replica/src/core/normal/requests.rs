@@ -28,8 +28,8 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// A fragment of a client's request arrived.
-    pub fn on_part(&mut self, now: u64, from: SocketAddr, part: Fragment<'_>) {
-        self.route_fragment(now, from, part, None);
+    pub fn on_fragment(&mut self, now: u64, from: SocketAddr, fragment: Fragment<'_>) {
+        self.route_fragment(now, from, fragment, None);
     }
 
     /// Handles a conditional write or a fragment of one. Returns false for any other datagram.
@@ -38,7 +38,9 @@ impl<M: StateMachine> Replica<M> {
             Some((conditions, Packet::Request(request))) => {
                 self.route_request(now, from, request, Some(&conditions))
             }
-            Some((conditions, Packet::Part(part))) => self.route_fragment(now, from, part, Some(&conditions)),
+            Some((conditions, Packet::Part(fragment))) => {
+                self.route_fragment(now, from, fragment, Some(&conditions))
+            }
             _ => return false,
         }
         true
@@ -86,30 +88,34 @@ impl<M: StateMachine> Replica<M> {
         &mut self,
         now: u64,
         from: SocketAddr,
-        part: Fragment<'_>,
+        fragment: Fragment<'_>,
         conditions: Option<&Conditions>,
     ) {
         self.ctx.advance(now);
-        let caller =
-            Caller { address: from, client: part.client, request: part.request, attempt: part.attempt };
-        if part == Cancellation::request(part.client, part.request & !READ) {
+        let caller = Caller {
+            address: from,
+            client: fragment.client,
+            request: fragment.request,
+            attempt: fragment.attempt,
+        };
+        if fragment == Cancellation::request(fragment.client, fragment.request & !READ) {
             self.route(caller, &[], conditions, false);
         } else if !self.state.is_leader() {
-            if part.asks {
+            if fragment.asks {
                 self.ctx.counters.requests += 1;
                 self.reject_as_non_leader(caller);
             }
-        } else if part.total_bytes as usize > self.ctx.config.command_bytes_max() {
-            if part.asks {
+        } else if fragment.total_bytes as usize > self.ctx.config.command_bytes_max() {
+            if fragment.asks {
                 self.reject_as_bad(caller);
             }
-        } else if part.asks
-            && part.request & READ == 0
+        } else if fragment.asks
+            && fragment.request & READ == 0
             && !self.is_job_running()
             && !self.is_new_write(caller, conditions.is_some())
         {
             self.sessions.discard_fragments(caller);
-        } else if let Some(command) = self.sessions.add_fragment(&mut self.ctx, from, &part) {
+        } else if let Some(command) = self.sessions.add_fragment(&mut self.ctx, from, &fragment) {
             self.ctx.counters.requests += 1;
             if self.serve(caller, &command, conditions) {
                 self.sessions.keep_command(self.ctx.now, caller, command);
@@ -118,7 +124,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// A client requests more of a large result, or asks who leads.
-    pub fn on_have(&mut self, now: u64, from: SocketAddr, have: FragmentAck) {
+    pub fn on_fragment_ack(&mut self, now: u64, from: SocketAddr, have: FragmentAck) {
         self.ctx.advance(now);
         let (caller, have) = (
             Caller { address: from, client: have.client, request: have.request, attempt: 0 },
@@ -147,7 +153,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// A client requests a chunk of a backup.
-    pub fn on_get_copy(&mut self, now: u64, from: SocketAddr, request: SnapshotRequest) {
+    pub fn on_backup_request(&mut self, now: u64, from: SocketAddr, request: SnapshotRequest) {
         self.ctx.advance(now);
         if !self.state.has_log() {
             return self.ctx.ignore();
@@ -156,7 +162,7 @@ impl<M: StateMachine> Replica<M> {
             let refusal = SnapshotChunk::refusal(request.nonce);
             return self.ctx.send_datagram(from, CHUNK_HEADER_BYTES, |out| refusal.encode(out));
         }
-        self.donor.on_get_copy(&mut self.ctx, &self.state, &mut self.executor, from, request);
+        self.donor.on_backup_request(&mut self.ctx, &self.state, &mut self.executor, from, request);
     }
 
     /// Handles a complete request at the leader. Returns whether it is a write that the client will retry.
@@ -363,7 +369,8 @@ impl<M: StateMachine> Replica<M> {
         )
     }
 
-    /// Takes a write by the client that this follower redirected last, and the response that fits any write.
+    /// Takes a cache entry that redirects any write of the client that this follower redirected last: a
+    /// sample request and the response.
     pub fn take_redirect(&mut self) -> Option<(CacheFill, Vec<u8>)> {
         self.reads.cache.take_redirect(&self.ctx, &self.state)
     }

@@ -121,7 +121,7 @@ impl<M: StateMachine> Replica<M> {
         if own.history == theirs.history {
             return self.divergence.on_responses_agree(ctx, own.op);
         }
-        // The chain restarts only after the follower has named the op. An older release would not restart it.
+        // The chain restarts only after the follower has reported the divergent op. An older release would not restart it.
         let is_supported = self
             .peers
             .matching(|peer| peer.is_admitted() && peer.start_id() == 0)

@@ -49,11 +49,11 @@ impl Admission {
 impl Peer {
     /// Whether any incarnation of this replica has met the member.
     pub fn is_known(&self) -> bool {
-        self.identity.storage_id != 0
+        self.admission.storage_id != 0
     }
 
     pub fn storage_id(&self) -> u32 {
-        self.identity.storage_id
+        self.admission.storage_id
     }
 
     /// The start ID of the admitted process; 0 if there is none, or if it uses the legacy handshake.
@@ -62,15 +62,15 @@ impl Peer {
     }
 
     pub fn is_superseded(&self, start_id: u64) -> bool {
-        start_id == self.identity.superseded && start_id != self.start_id()
+        start_id == self.admission.superseded && start_id != self.start_id()
     }
 
     pub fn challenge(&self, ctx: &Context) -> u64 {
-        ctx.start_id.wrapping_add(self.identity.challenges)
+        ctx.start_id.wrapping_add(self.admission.challenges)
     }
 
     pub fn renew_challenge(&mut self) {
-        self.identity.challenges += 1;
+        self.admission.challenges += 1;
     }
 
     /// Whether its vote or log for `view` can be used, because its history was compared in that view (D17).
@@ -83,7 +83,7 @@ impl Peer {
     }
 
     fn needs_hello(&self) -> bool {
-        self.admitted.number < self.identity.announced.max(1) || self.identity.is_pending
+        self.admitted.number < self.admission.announced.max(1) || self.admission.is_pending
     }
 }
 
@@ -175,15 +175,15 @@ impl Handshake {
 
     /// Keeps repeating the handshake with a member, even if an earlier process of it is admitted.
     pub fn retry(&mut self, ctx: &Context, peers: &mut Peers, member: ReplicaId) {
-        if !std::mem::replace(&mut peers[member].identity.is_pending, true) {
+        if !std::mem::replace(&mut peers[member].admission.is_pending, true) {
             self.schedule_hello(ctx, ctx.config.hello_ns);
         }
     }
 
     /// An admitted peer has responded.
-    pub fn on_welcomed(&mut self, ctx: &mut Context, peers: &mut Peers, from: ReplicaId) {
+    pub fn on_peer_responded(&mut self, ctx: &mut Context, peers: &mut Peers, from: ReplicaId) {
         peers.mark_reachable(ctx, from);
-        peers[from].identity.is_pending = false;
+        peers[from].admission.is_pending = false;
         if peers.matching(Peer::needs_hello).is_empty() {
             self.hello_at = NEVER;
         }
@@ -235,7 +235,7 @@ impl Peers {
         if !is_provisional {
             self.store_identity(ctx, state, from, storage_id, start);
         }
-        let Peer { identity, admitted, .. } = &mut self[from];
+        let Peer { admission: identity, admitted, .. } = &mut self[from];
         (identity.refuses_us, identity.is_reported, identity.superseded) = (false, false, admitted.start_id);
         if start.id != 0 {
             (identity.is_foreign, identity.announced) = (false, 0);
@@ -262,10 +262,11 @@ impl Peers {
         start: KnownStart,
     ) {
         if storage_id != 0 && state.meta().fenced().contains(peer) {
-            // Only a replacement gets here. The fence goes before the storage ID changes, or a crash would fence the replacement.
+            // Only a replacement gets here. The fence is lifted before the storage ID changes, or a crash
+            // would fence the replacement.
             state.update_meta(ctx, |meta| meta.set_fenced(meta.fenced().without(peer)));
         }
-        if std::mem::replace(&mut self[peer].identity.storage_id, storage_id) != storage_id {
+        if std::mem::replace(&mut self[peer].admission.storage_id, storage_id) != storage_id {
             ctx.push(Action::SaveMember { peer, born: storage_id });
         }
         let known = state.meta().starts.of_peer(peer, state.meta().peer_incarnation(peer));
@@ -286,8 +287,8 @@ impl Peers {
     /// A process that is not admitted has sent a message. It may believe that the handshake is complete.
     pub fn on_unknown_incarnation(&mut self, ctx: &mut Context, from: ReplicaId) {
         ctx.ignore();
-        if ctx.start_id != 0 && ctx.now >= self[from].identity.challenge_at {
-            self[from].identity.challenge_at = ctx.now + ctx.config.hello_ns;
+        if ctx.start_id != 0 && ctx.now >= self[from].admission.challenge_at {
+            self[from].admission.challenge_at = ctx.now + ctx.config.hello_ns;
             self.send_challenge(ctx, from);
             ctx.send_hello(from);
         }
@@ -295,7 +296,7 @@ impl Peers {
 
     /// Tells the operator why a member is refused, once until it is admitted again.
     pub fn warn_once(&mut self, ctx: &mut Context, member: ReplicaId, warning: Warning) {
-        if !std::mem::replace(&mut self[member].identity.is_reported, true) {
+        if !std::mem::replace(&mut self[member].admission.is_reported, true) {
             ctx.warn(warning);
         }
     }
@@ -303,12 +304,12 @@ impl Peers {
     /// Every member holds this op, which is committed.
     pub fn on_stable(&mut self, state: &mut State, op: OpNumber) {
         state.history_mut().stable = state.history().stable.max(op);
-        self.records.iter_mut().for_each(|peer| peer.identity.held = peer.identity.held.max(op));
+        self.records.iter_mut().for_each(|peer| peer.admission.held = peer.admission.held.max(op));
     }
 
     /// The last op that a member is known to have acknowledged (D7).
     pub fn held(&self, member: ReplicaId) -> OpNumber {
-        self.acked(member).max(self[member].identity.held)
+        self.acked(member).max(self[member].admission.held)
     }
 
     /// Forgets the acknowledgements and removals that a recovery may have given up.
@@ -316,7 +317,7 @@ impl Peers {
         self.reset_activity(ctx, state);
         ctx.removed = state.meta().addresses.removed().without(self.me);
         for (member, peer) in (0..).map(ReplicaId).zip(&mut self.records) {
-            (peer.identity.held, peer.is_removed) = (OpNumber(0), ctx.removed.contains(member));
+            (peer.admission.held, peer.is_removed) = (OpNumber(0), ctx.removed.contains(member));
         }
     }
 
@@ -359,8 +360,8 @@ impl Peers {
             };
             return state.stop(ctx, fatal);
         }
-        let is_first = !std::mem::replace(&mut self[by].identity.refuses_us, true);
-        let rest = state.voters().voters().difference(self.matching(|peer| peer.identity.refuses_us));
+        let is_first = !std::mem::replace(&mut self[by].admission.refuses_us, true);
+        let rest = state.voters().voters().difference(self.matching(|peer| peer.admission.refuses_us));
         // Of two configurations, that of the running group wins.
         if !state.has_log() && (by == state.leader() || !state.voters().is_quorum(rest)) {
             state.stop(ctx, Fatal::TurnedAway { by, reason });
@@ -371,10 +372,10 @@ impl Peers {
 
     /// Stops this replica if so many members belong to another cluster that its own directory must be the wrong one.
     pub fn mark_foreign(&mut self, ctx: &mut Context, state: &mut State, member: ReplicaId) {
-        if std::mem::replace(&mut self[member].identity.is_foreign, true) {
+        if std::mem::replace(&mut self[member].admission.is_foreign, true) {
             return;
         }
-        let members = self.matching(|peer| peer.identity.is_foreign);
+        let members = self.matching(|peer| peer.admission.is_foreign);
         // The voters of an old log may have been replaced, so then it takes a majority of all members.
         let is_outvoted = match state.view_version().has_dynamic_voters() {
             true => 2 * members.len() > self.iter().count(),

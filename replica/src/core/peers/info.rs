@@ -92,7 +92,8 @@ impl Peer {
 }
 
 impl Peers {
-    /// A lost info makes its sender look like release 0.1.1, so the move to version 2 leaves a group new.
+    /// Returns whether the group is new. It stays new after the move to version 2, which a lost peer info can
+    /// cause by making its sender look like release 0.1.1.
     fn is_new(&self, state: &State) -> bool {
         self.started_empty
             && [View(0), compat::first_reconfigurable_view(ReplicaId(0))].contains(&state.view())
@@ -179,7 +180,7 @@ impl Peers {
     }
 
     /// Whether this is a new group whose newest common version is 2 (M8). That takes a view change, in which members without a log take
-    /// no part, so the answer is given once, after the first commit.
+    /// no part, so this returns true at most once, after the first commit.
     pub fn take_initial_upgrade(&mut self, state: &State) -> bool {
         let common =
             |peers: &Self| peers.others().iter().map(|id| peers[id].admitted.capabilities.supported).min();
@@ -211,9 +212,9 @@ impl Peers {
 
     /// Sets the longest payload that fits the path MTU between this replica and its peers.
     pub fn set_own_payload_bytes(&mut self, ctx: &mut Context, state: &State, bytes: usize) {
-        let bytes = bytes.min(self.plain_bytes.max(ctx.config.jumbo_bytes_max));
+        let bytes = bytes.min(self.standard_payload_bytes.max(ctx.config.jumbo_bytes_max));
         let own = &mut self.records[self.me.index()].admitted.host.payload_bytes;
-        if own.unwrap_or(self.plain_bytes) != bytes {
+        if own.unwrap_or(self.standard_payload_bytes) != bytes {
             *own = Some(bytes);
             self.broadcast_info(ctx, state);
         }
@@ -221,17 +222,17 @@ impl Peers {
 
     fn payload_bytes(&self, peer: &Peer) -> usize {
         // The longest command takes half of the window in full fragments, so half-size ones still fit.
-        let min = COMMAND_OVERHEAD + (self.plain_bytes - COMMAND_OVERHEAD).div_ceil(2);
-        peer.admitted.host.payload_bytes.map_or(self.plain_bytes, |bytes| bytes.max(min))
+        let min = COMMAND_OVERHEAD + (self.standard_payload_bytes - COMMAND_OVERHEAD).div_ceil(2);
+        peer.admitted.host.payload_bytes.map_or(self.standard_payload_bytes, |bytes| bytes.max(min))
     }
 
     fn common_payload_bytes(&self) -> usize {
-        self.iter().map(|(_, peer)| self.payload_bytes(peer)).min().unwrap_or(self.plain_bytes)
+        self.iter().map(|(_, peer)| self.payload_bytes(peer)).min().unwrap_or(self.standard_payload_bytes)
     }
 
     /// The longest payload for a client. Clients are assumed to share the members' network.
     pub fn client_payload_bytes(&self) -> usize {
-        self.common_payload_bytes().min(self.plain_bytes)
+        self.common_payload_bytes().min(self.standard_payload_bytes)
     }
 
     /// The longest batch. State transfer must be able to forward it.
@@ -241,7 +242,9 @@ impl Peers {
 
     /// The longest snapshot chunk for `member`.
     pub fn chunk_bytes(&self, member: ReplicaId) -> usize {
-        self.payload_bytes(&self[self.me]).min(self.payload_bytes(&self[member])).min(self.plain_bytes)
+        self.payload_bytes(&self[self.me])
+            .min(self.payload_bytes(&self[member]))
+            .min(self.standard_payload_bytes)
             - PEER_MESSAGE_OVERHEAD
     }
 
@@ -259,7 +262,8 @@ impl Peers {
         after: OpNumber,
         batches: usize,
     ) -> Option<OpNumber> {
-        let limit = Some(self.payload_bytes(&self[member])).filter(|bytes| *bytes < self.plain_bytes)?;
+        let limit =
+            Some(self.payload_bytes(&self[member])).filter(|bytes| *bytes < self.standard_payload_bytes)?;
         let entries = state.log().entries_from(after.next()).take(batches);
         let applied = entries.take_while(|entry| entry.last <= state.applied());
         applied

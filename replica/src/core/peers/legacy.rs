@@ -71,14 +71,14 @@ impl Peer {
     }
 
     pub fn mark_legacy(&mut self, incarnation: u32) {
-        self.identity.legacy = incarnation;
+        self.admission.legacy = incarnation;
     }
 
     pub fn is_legacy(&self, incarnation: u32) -> bool {
         if incarnation == self.admitted.number {
             self.start_id() == 0
         } else {
-            incarnation == self.identity.legacy
+            incarnation == self.admission.legacy
         }
     }
 }
@@ -88,7 +88,7 @@ impl Handshake {
     pub fn check(&self, ctx: &mut Context, state: &mut State, peers: &mut Peers, greeting: Greeting) -> bool {
         let Greeting { from, incarnation, storage_id, .. } = greeting;
         let (ours, theirs) = (ctx.config.config_hash, greeting.config_hash);
-        let (stored, admitted) = (peers[from].identity.storage_id, peers[from].incarnation());
+        let (stored, admitted) = (peers[from].admission.storage_id, peers[from].incarnation());
         let replaces = is_replacement(storage_id) && storage_id != stored;
         let (reason, warning) = if theirs != ours {
             let warning = Warning::PeerConfigMismatch { peer: from, theirs, ours };
@@ -117,7 +117,7 @@ impl Handshake {
             } else {
                 stored
             });
-            // A replacement with its predecessor's incarnation cannot be told from it.
+            // A replacement that repeats its predecessor's incarnation is indistinguishable from it.
             if incarnation >= known && admitted != Some(incarnation) && !(has_other_storage && has_promised) {
                 return !has_promised || self.check_rollback(ctx, state, peers, greeting, replaces);
             }
@@ -133,9 +133,9 @@ impl Handshake {
 
     /// The oldest version that the sender can be running.
     fn sender_version(&self, ctx: &Context, state: &State, peers: &mut Peers, greeting: Greeting) -> Version {
-        let of_group = state.version().max(self.required_version).max(self.observed_version);
+        let group_version = state.version().max(self.required_version).max(self.observed_version);
         let reported = peers[greeting.from].reports(greeting.incarnation).capabilities.supported;
-        of_group.max(reported).max(compat::oldest_version_of_member(ctx.config.votes(greeting.from)))
+        group_version.max(reported).max(compat::oldest_version_of_member(ctx.config.votes(greeting.from)))
     }
 
     fn check_cluster_id(
@@ -173,11 +173,12 @@ impl Handshake {
             return false;
         }
         // It may have come back with another directory.
-        peers[from].identity.is_foreign = false;
+        peers[from].admission.is_foreign = false;
         true
     }
 
-    /// A directory that was restored from an older copy looks like any other, so its replica is told what it must remember.
+    /// Sends the peer what its directory must contain, because a restored older copy looks like any other.
+    /// Returns whether the check is complete.
     fn check_rollback(
         &self,
         ctx: &mut Context,
@@ -221,11 +222,11 @@ impl Handshake {
         let version = peers[from].recent_reports(incarnation).map(|reports| reports.capabilities.supported);
         peers.send_info_as(ctx, state, from, version.unwrap_or_default());
         ctx.send(from, PeerMessage::Welcome { config_hash, incarnation, born: ctx.config.born });
-        // A Hello can be replayed, so only the timer returns it more than once.
-        if incarnation <= peers[from].identity.announced {
+        // A Hello can be replayed, so it prompts at most one Hello in return. The timer sends the others.
+        if incarnation <= peers[from].admission.announced {
             return false;
         }
-        peers[from].identity.announced = incarnation;
+        peers[from].admission.announced = incarnation;
         if peers[from].incarnation() != Some(incarnation) {
             ctx.send_hello(from);
             self.schedule_hello(ctx, ctx.config.hello_ns);
@@ -259,7 +260,7 @@ impl Peers {
         }
     }
 
-    pub fn on_remembers(
+    pub fn on_rollback_checked(
         &mut self,
         ctx: &mut Context,
         state: &State,

@@ -34,8 +34,8 @@ impl Peer {
 impl Peers {
     /// A message arrived that is not a replay.
     pub fn on_heard(&mut self, ctx: &mut Context, state: &State, from: ReplicaId, incarnation: u32) {
-        // A leader must also be heard, so there only the response to a ping shows reachability. A kernel acknowledges even if its
-        // port is closed.
+        // The leader also needs to reach the member's process, which only the response to a ping proves. A
+        // kernel acknowledges even if its port is closed.
         if !state.is_leader() {
             self.mark_reachable(ctx, from);
         } else if self[from].incarnation() == Some(incarnation) {

@@ -27,7 +27,7 @@ pub use progress::{Missing, Progress, resend};
 
 #[derive(Clone, Debug)]
 pub struct Peer {
-    identity: handshake::Admission,
+    admission: handshake::Admission,
     liveness: liveness::Liveness,
     is_removed: bool,
     /// The incarnation that passed the handshake. Its number is 0 if none has.
@@ -84,7 +84,7 @@ impl Activity {
 impl Peer {
     fn new(ctx: &Context, index: usize) -> Self {
         let mut peer = Self {
-            identity: handshake::Admission::new(ctx.config.met.get(index).copied().unwrap_or(0)),
+            admission: handshake::Admission::new(ctx.config.met.get(index).copied().unwrap_or(0)),
             liveness: liveness::Liveness::new(ctx.now),
             is_removed: ctx.removed.iter().any(|member| member.index() == index),
             admitted: Incarnation::default(),
@@ -145,7 +145,7 @@ pub struct Peers {
     /// Stands in for a voter that the log names and the configuration does not list yet.
     unlisted: Peer,
     /// The payload of a frame that is not a jumbo frame.
-    plain_bytes: usize,
+    standard_payload_bytes: usize,
     check_liveness_at: u64,
     /// This incarnation started without stored state.
     started_empty: bool,
@@ -161,7 +161,7 @@ impl Peers {
             me: ctx.config.me,
             records: (0..ctx.config.member_count()).map(|index| Peer::new(ctx, index)).collect(),
             unlisted: Peer::new(ctx, usize::MAX),
-            plain_bytes: ctx.config.payload_bytes_max,
+            standard_payload_bytes: ctx.config.payload_bytes_max,
             check_liveness_at: ctx.now,
         }
     }
@@ -226,7 +226,7 @@ impl Peers {
     /// Call when the role has changed. A new leader gives every peer a full timeout to respond.
     pub fn reset_activity(&mut self, ctx: &Context, state: &State) {
         for (index, peer) in self.records.iter_mut().enumerate() {
-            peer.identity.held = peer.identity.held.max(peer.activity.progress.acked().min(state.commit()));
+            peer.admission.held = peer.admission.held.max(peer.activity.progress.acked().min(state.commit()));
             peer.activity = Activity::new(ctx, ctx.now, state.last_op());
             if state.is_leader() && peer.is_admitted() && index != self.me.index() {
                 peer.activity.progress.start(ctx, state.last_op());

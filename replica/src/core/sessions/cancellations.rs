@@ -24,7 +24,7 @@ impl Cancellations {
         let entries =
             batches.filter_map(|batch| batch::open(&batch.payload).ok()).flat_map(|(_, entries)| entries);
         let found = entries.filter_map(|entry| Cancellation::parse(&entry.ok()?));
-        Self(found.map(|it| ((it.client, it.request), None)).collect())
+        Self(found.map(|cancellation| ((cancellation.client, cancellation.request), None)).collect())
     }
 
     pub fn insert(&mut self, caller: Caller) {

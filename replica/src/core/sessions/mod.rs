@@ -180,21 +180,23 @@ impl Sessions {
         &mut self,
         ctx: &mut Context,
         from: SocketAddr,
-        part: &Fragment<'_>,
+        fragment: &Fragment<'_>,
     ) -> Option<Vec<u8>> {
-        let (have, command) = match self.assemblies.add(ctx.now, part) {
-            Added::Whole(command) => (part.total_bytes, Some(command)),
-            Added::Have(have) => (have, None),
+        let (received, command) = match self.assemblies.add(ctx.now, fragment) {
+            Added::Whole(command) => (fragment.total_bytes, Some(command)),
+            Added::Have(received) => (received, None),
         };
         // The reply acknowledges a command that fits the initial window. A longer one must not occupy its window until the commit.
         let is_long =
             |command: &Vec<u8>| window_end(command.len(), 0, ctx.config.payload_bytes_max) < command.len();
-        if part.asks && part.attempt & Sack::FLAG != 0 && command.as_ref().is_none_or(is_long) {
-            let (sack, me) = (self.assemblies.sack(ctx.now, part, have), ctx.config.me);
-            ctx.send_datagram(from, FRAGMENT_HEADER_BYTES + Sack::BYTES, |out| sack.encode(me, part, out));
-        } else if part.asks && command.is_none() {
-            let have = FragmentAck { client: part.client, request: part.request, have };
-            ctx.send_datagram(from, size_of::<FragmentAck>(), |out| have.encode(out));
+        if fragment.asks && fragment.attempt & Sack::FLAG != 0 && command.as_ref().is_none_or(is_long) {
+            let (sack, me) = (self.assemblies.sack(ctx.now, fragment, received), ctx.config.me);
+            ctx.send_datagram(from, FRAGMENT_HEADER_BYTES + Sack::BYTES, |out| {
+                sack.encode(me, fragment, out)
+            });
+        } else if fragment.asks && command.is_none() {
+            let received = FragmentAck { client: fragment.client, request: fragment.request, have: received };
+            ctx.send_datagram(from, size_of::<FragmentAck>(), |out| received.encode(out));
         }
         command
     }
@@ -225,28 +227,30 @@ impl Sessions {
         ClientReply::describe_large(result)
     }
 
-    /// Sends the block of a result that `have` requests. Returns false if it is gone or belongs to another address.
+    /// Sends the requested block of a result. Returns false if the result is gone or belongs to another address.
     pub fn send_result(
         &mut self,
         ctx: &mut Context,
         caller: Caller,
-        have: usize,
+        block: usize,
         payload_bytes: usize,
     ) -> bool {
         let Caller { address, client, request, .. } = caller;
         let Some(result) = self.results.get(ctx.now, address, client, request) else { return false };
-        let (have, fragments) = FragmentAck::block(have);
-        let (count, payload_bytes) = match self.results.allowance(ctx.now, client, have, &mut self.validator)
+        let (block, fragments) = FragmentAck::block(block);
+        let (count, payload_bytes) = match self.results.allowance(ctx.now, client, block, &mut self.validator)
         {
             Allowance::Nothing => return true,
             Allowance::Fragment(bytes) => (1, payload_bytes.min(FRAGMENT_HEADER_BYTES + bytes)),
             Allowance::Window => (fragments, payload_bytes),
         };
-        for mut part in
-            window(client, request, FragmentAck::SHORT_BLOCKS, &result, have, payload_bytes).take(count)
+        for mut fragment in
+            window(client, request, FragmentAck::SHORT_BLOCKS, &result, block, payload_bytes).take(count)
         {
-            part.asks |= count == 1;
-            ctx.send_datagram(address, FRAGMENT_HEADER_BYTES + part.bytes.len(), |out| part.encode(out));
+            fragment.asks |= count == 1;
+            ctx.send_datagram(address, FRAGMENT_HEADER_BYTES + fragment.bytes.len(), |out| {
+                fragment.encode(out)
+            });
         }
         true
     }

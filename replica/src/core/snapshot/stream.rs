@@ -16,7 +16,7 @@ const BEHIND: usize = 64;
 pub(crate) const RETAINED_BYTES: u64 = (BEHIND * CHUNK_BYTES) as u64;
 
 /// The encoder's end of a [`SnapshotStream`].
-pub type Parts = SyncSender<Bytes>;
+pub type ChunkSender = SyncSender<Bytes>;
 
 /// The reader's end of a snapshot that is being encoded.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub struct SnapshotStream {
 
 impl SnapshotStream {
     /// Creates both ends of a stream of `total_bytes`.
-    pub fn new(total_bytes: u64) -> (Parts, Self) {
+    pub fn new(total_bytes: u64) -> (ChunkSender, Self) {
         let (sender, receiver) = sync_channel(AHEAD);
         (
             sender,
@@ -55,7 +55,7 @@ impl SnapshotStream {
     }
 
     /// Creates a stream that receives `bytes` chunk by chunk, as from a running encoder.
-    pub fn as_read(bytes: &Bytes) -> Self {
+    pub fn incremental(bytes: &Bytes) -> Self {
         let whole = Self::whole(bytes);
         let (sender, receiver) = sync_channel(whole.chunks.len());
         whole.chunks.into_iter().try_for_each(|chunk| sender.send(chunk)).expect("there is room for all");

@@ -5,7 +5,7 @@ use crate::wire::message::{FragmentAck, WINDOW_FRAGMENTS};
 use electrode::abi::HEADER_BYTES;
 
 const LENGTH: u32 = 9000;
-const HAVE_BYTES: usize = HEADER_BYTES + 24;
+const ACK_BYTES: usize = HEADER_BYTES + 24;
 
 fn leader_with_large_value() -> Replica {
     let mut replica = leading(3);
@@ -33,15 +33,15 @@ struct Response {
     end: u32,
 }
 
-fn pull(replica: &mut Replica, port: u16, have: u32) -> Response {
-    replica.on_have(0, address(port), FragmentAck { client: 7, request: READ | 1, have });
+fn pull(replica: &mut Replica, port: u16, offset: u32) -> Response {
+    replica.on_fragment_ack(0, address(port), FragmentAck { client: 7, request: READ | 1, have: offset });
     let mut response = Response::default();
     for action in drain(replica) {
         let Action::Reply { bytes, .. } = action else { panic!("{action:?}") };
-        let Ok(Packet::Part(part)) = Packet::parse(&bytes) else { panic!("{bytes:?}") };
+        let Ok(Packet::Part(fragment)) = Packet::parse(&bytes) else { panic!("{bytes:?}") };
         response.datagrams += 1;
         response.bytes += HEADER_BYTES + bytes.len();
-        response.end = part.offset + part.bytes.len() as u32;
+        response.end = fragment.offset + fragment.bytes.len() as u32;
     }
     response
 }
@@ -49,11 +49,11 @@ fn pull(replica: &mut Replica, port: u16, have: u32) -> Response {
 /// Reads as a client does, sending each request twice, and counts the round trips before the first full window.
 fn validation_rounds(replica: &mut Replica, now: u64, port: u16) -> Option<usize> {
     read(replica, now, port);
-    let mut have = 0;
+    let mut offset = 0;
     (0..10).position(|_| {
-        let response = pull(replica, port, have);
-        assert_eq!(pull(replica, port, have).end, response.end);
-        have = response.end;
+        let response = pull(replica, port, offset);
+        assert_eq!(pull(replica, port, offset).end, response.end);
+        offset = response.end;
         response.datagrams == WINDOW_FRAGMENTS
     })
 }
@@ -69,9 +69,9 @@ fn unvalidated_address_gets_at_most_3x_amplification() {
     ];
     for offsets in patterns {
         read(&mut replica, 0, 7);
-        for have in offsets {
-            let response = pull(&mut replica, 7, have);
-            assert!(response.bytes <= 3 * HAVE_BYTES, "offset {have}: {response:?}");
+        for offset in offsets {
+            let response = pull(&mut replica, 7, offset);
+            assert!(response.bytes <= 3 * ACK_BYTES, "offset {offset}: {response:?}");
         }
     }
     read(&mut replica, 0, 7);

@@ -34,7 +34,7 @@ impl Refused {
         network.history.clear();
         match Packet::parse(&session.packets().next().unwrap()[HEADER_BYTES..]).unwrap() {
             Packet::Request(request) => network.leader().on_request(0, address(7), request),
-            Packet::Part(part) => network.leader().on_part(0, address(7), part),
+            Packet::Part(fragment) => network.leader().on_fragment(0, address(7), fragment),
             other => panic!("{other:?}"),
         }
         network.run(20);

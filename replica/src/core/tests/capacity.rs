@@ -45,7 +45,7 @@ fn full_state_refuses_growth_but_allows_deletes() {
     let accepted = fill(&mut replica);
     assert!((40..50).contains(&accepted), "{accepted}");
     let before = replica.status();
-    assert_eq!((before.last_op, before.refused_writes), (op(accepted), 1), "it is in no log");
+    assert_eq!((before.last_op, before.refused_writes), (op(accepted), 1), "the refused write is not logged");
 
     // A retry of an applied write still gets its cached reply.
     assert_eq!(first_write(&mut replica, 1, &set_key(1, 200)), done());
@@ -77,7 +77,7 @@ fn large_write_is_refused_before_logging() {
     let mut replica = bounded(3, MAX);
     let long = set_key(1, 9_000);
     // Another client's incomplete upload counts towards the limit.
-    let part = Fragment {
+    let fragment = Fragment {
         client: 9,
         request: 1,
         attempt: 1,
@@ -86,7 +86,7 @@ fn large_write_is_refused_before_logging() {
         asks: false,
         bytes: &[0; 300],
     };
-    (0..4).for_each(|at| replica.on_part(0, address(9), Fragment { offset: at * 300, ..part }));
+    (0..4).for_each(|at| replica.on_fragment(0, address(9), Fragment { offset: at * 300, ..fragment }));
     let refused = upload(&mut replica, 1, 1, &long);
     assert_eq!(replies(&refused), [(1, full().0, full().1)]);
     assert_eq!(replica.log().last_op(), op(0));

@@ -126,11 +126,11 @@ fn unconfirmed_clock_jump_is_delayed() {
     submit(&mut group.leader, 0, 99, 1, &set("v"));
     let actions = drain(&mut group.leader);
     assert_eq!(replies(&actions)[0].1, ReplyStatus::TryAgain, "the group has no time yet");
-    let is_greeted = |member| {
-        let greets = |action: &Action| matches!(action, Action::Send { to, message: PeerMessage::Hello { .. } } if *to == id(member));
-        actions.iter().any(greets)
+    let got_hello = |member| {
+        let is_hello = |action: &Action| matches!(action, Action::Send { to, message: PeerMessage::Hello { .. } } if *to == id(member));
+        actions.iter().any(is_hello)
     };
-    assert_eq!([0, 1, 2].map(is_greeted), [false, true, true], "a Hello prompts a clock report");
+    assert_eq!([0, 1, 2].map(got_hello), [false, true, true], "a Hello prompts a clock report");
     assert_eq!(group.stamp(1000, NOON), NOON);
     assert_eq!(group.stamp(2000, NOON + YEAR), NOON + 1000);
     assert_eq!(group.stamp(9000, NOON + YEAR), NOON + 8000);

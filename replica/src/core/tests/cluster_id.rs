@@ -20,8 +20,15 @@ fn from_old_cluster(me: u8, durable: bool) -> Replica {
     let mut meta = ReplicaMeta::default();
     meta.record_incarnation(0, old_incarnation(me));
     meta.set_cluster_id(77);
-    let met = (0..3).map(|member| if member == me { 0 } else { old_incarnation(member) }).collect();
-    let config = ReplicaConfig { born: old_incarnation(me), met, past: meta, durable, ..config(me, 3) };
+    let peer_storage_ids =
+        (0..3).map(|member| if member == me { 0 } else { old_incarnation(member) }).collect();
+    let config = ReplicaConfig {
+        born: old_incarnation(me),
+        met: peer_storage_ids,
+        past: meta,
+        durable,
+        ..config(me, 3)
+    };
     Replica::start(0, config, stored_log(4, Vec::new())).unwrap()
 }
 
@@ -78,16 +85,16 @@ fn follower_requests_missing_cluster_id() {
     let mut follower = following(3);
     let request = PeerMessage::Founding { number: 0, answers: 0, asks: true };
     let fingerprint = PeerMessage::Fingerprint { op: op(0), fingerprint: 0, oldest: op(0) };
-    let asks = |follower: &mut Replica| {
+    let sends_request = |follower: &mut Replica| {
         receive(follower, 0, 0, fingerprint.clone());
         std::iter::from_fn(|| follower.next_action()).any(|action| action == send_to(0, request.clone()))
     };
-    assert!(asks(&mut follower) && asks(&mut follower));
+    assert!(sends_request(&mut follower) && sends_request(&mut follower));
     receive(&mut follower, 0, 2, cluster_id_message(77));
     assert_eq!(cluster_id(&mut follower), 0, "it is not the leader");
     receive(&mut follower, 0, 0, cluster_id_message(78));
     assert_eq!(cluster_id(&mut follower), 78);
-    assert!(!asks(&mut follower));
+    assert!(!sends_request(&mut follower));
 }
 
 /// Two of three members were bootstrapped again. The third returns with its old directory, and has to stop.
@@ -169,10 +176,11 @@ fn only_foreign_majority_stops_replica_after_voter_change() {
         meta.record_incarnation(0, old_incarnation(1));
         meta.set_cluster_id(77);
         meta.set_voters(Voters::new(op(9), ids(&[1, 3])));
-        let met = (0..members).map(|member| if member == 1 { 0 } else { old_incarnation(member) }).collect();
+        let peer_storage_ids =
+            (0..members).map(|member| if member == 1 { 0 } else { old_incarnation(member) }).collect();
         let config = ReplicaConfig {
             born: old_incarnation(1),
-            met,
+            met: peer_storage_ids,
             past: meta,
             durable: true,
             ..config(1, members.into())

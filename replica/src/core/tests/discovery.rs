@@ -47,7 +47,7 @@ fn search(listed: usize, sessions: u64, first_target: usize) -> Search {
                 match (packet, session.target()) {
                     (Packet::Request(_), LEADER) => return false,
                     (Packet::Request(request), 1) => follower.on_request(0, address(99), request),
-                    (Packet::Have(query), 1) => follower.on_have(0, address(99), query),
+                    (Packet::Have(query), 1) => follower.on_fragment_ack(0, address(99), query),
                     _ => search.lost_copies += usize::from(!is_query),
                 }
                 step = match &drain(&mut follower)[..] {

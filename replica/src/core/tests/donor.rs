@@ -221,13 +221,13 @@ fn slow_encoder_sends_keepalive() {
 
 /// Requests a backup chunk, and returns the op, the total length and the bytes.
 fn backup_chunk(replica: &mut Replica, request: SnapshotRequest) -> (u64, u64, Vec<u8>) {
-    replica.on_get_copy(MS, address(9), request);
+    replica.on_backup_request(MS, address(9), request);
     let chunks = drain(replica).into_iter().filter_map(|action| match action {
         Action::Reply { to, bytes } if to == address(9) => {
             assert!(bytes.len() <= request.bytes, "the response is no larger than the request");
-            let Ok(Packet::Copy(part)) = Packet::parse(&bytes) else { panic!("{bytes:?}") };
-            assert_eq!((part.nonce, part.offset), (7, request.offset.min(part.total_bytes)));
-            Some((part.op.0, part.total_bytes, part.bytes.to_vec()))
+            let Ok(Packet::Copy(chunk)) = Packet::parse(&bytes) else { panic!("{bytes:?}") };
+            assert_eq!((chunk.nonce, chunk.offset), (7, request.offset.min(chunk.total_bytes)));
+            Some((chunk.op.0, chunk.total_bytes, chunk.bytes.to_vec()))
         }
         _ => None,
     });
@@ -243,7 +243,7 @@ fn backup_chunks_fit_request_size() {
     assert_eq!(backup_chunk(&mut replica, request), (1, 5, b"fir".to_vec()));
     let rest = SnapshotRequest { op: op(1), offset: 3, ..request };
     assert_eq!(backup_chunk(&mut replica, rest), (1, 5, b"st".to_vec()));
-    replica.on_get_copy(MS, address(9), SnapshotRequest { offset: u64::MAX, ..rest });
+    replica.on_backup_request(MS, address(9), SnapshotRequest { offset: u64::MAX, ..rest });
     assert_eq!(drain(&mut replica), []);
     // The snapshot is too old for a client that starts later.
     let later = SnapshotRequest { oldest: op(2), ..request };
@@ -297,7 +297,7 @@ fn repairs_do_not_keep_unread_snapshot_alive() {
 fn request_for_discarded_offset_counts_as_stall() {
     let mut replica = leader_with_one_op();
     deliver(&mut replica, 0, 1, get_snapshot(0, 0));
-    replica.on_snapshot_stream(0, op(1), SnapshotStream::as_read(&vec![7; 8 << 20].into()));
+    replica.on_snapshot_stream(0, op(1), SnapshotStream::incremental(&vec![7; 8 << 20].into()));
     for (ms, offset) in [(0, 5 << 20), (1, 1), (2000, 1)] {
         deliver(&mut replica, ms * MS, 1, PeerMessage::GetSnapshot { op: op(1), offset });
     }

@@ -136,7 +136,7 @@ fn snapshot_transfer_is_pipelined_and_survives_loss() {
     for (period, round_trips_max) in [(u64::MAX, 12), (13_001, 25), (997, 450)] {
         let (mut donor, mut ctx) = (donor_of(1), Context::new(0, config(1, 3)));
         deliver(&mut donor, 0, 1, get_snapshot(0, 0));
-        donor.on_snapshot_stream(0, op(1), SnapshotStream::as_read(&snapshot));
+        donor.on_snapshot_stream(0, op(1), SnapshotStream::incremental(&snapshot));
         let mut download = Download::new(&ctx);
         let (round_trips, chunks) = transfer(&mut donor, &mut ctx, period, |ctx, response| {
             if let Some(PeerMessage::SnapshotChunk { op, total_bytes, offset, bytes, .. }) = response

@@ -13,14 +13,14 @@ fn status(actions: &[Action]) -> Vec<ReplyStatus> {
 #[test]
 fn refused_until_all_members_report_support() {
     let mut replica = leading(3);
-    for known in [1, 2] {
+    for reporter in [1, 2] {
         submit(&mut replica, 0, 1, 1, &gated_write());
         let actions = drain(&mut replica);
         assert_eq!(status(&actions), [ReplyStatus::BadRequest]);
         // A member that has not reported support gets another Hello.
-        let is_asked = |peer| matches!(sent(&actions, peer)[..], [PeerMessage::Hello { .. }]);
-        assert_eq!([is_asked(1), is_asked(2)], [known == 1, true]);
-        report_support(&mut replica, known);
+        let got_hello = |peer| matches!(sent(&actions, peer)[..], [PeerMessage::Hello { .. }]);
+        assert_eq!([got_hello(1), got_hello(2)], [reporter == 1, true]);
+        report_support(&mut replica, reporter);
     }
     // A restarted member may have been downgraded.
     rejoin(&mut replica, 0, 2, incarnation_of(2) + 1);

@@ -205,9 +205,13 @@ fn wiped_member_is_rejected_despite_clock_rollback() {
 
 #[test]
 fn storage_ids_survive_restart() {
-    let met = vec![incarnation_of(0), 0, incarnation_of(2)];
-    let restart_config =
-        ReplicaConfig { incarnation: incarnation_of(1) + 1, born: incarnation_of(1), met, ..config(1, 3) };
+    let peer_storage_ids = vec![incarnation_of(0), 0, incarnation_of(2)];
+    let restart_config = ReplicaConfig {
+        incarnation: incarnation_of(1) + 1,
+        born: incarnation_of(1),
+        met: peer_storage_ids,
+        ..config(1, 3)
+    };
     let stored = stored_view(4);
     let mut replica = started_with(restart_config, stored);
     let storage_id = incarnation_of(2) + 7;
@@ -256,7 +260,11 @@ fn config_mismatch_is_rejected_with_both_hashes() {
     for warnings in [1, 0] {
         receive(&mut leader, 0, 1, hello.clone());
         let actions = drain(&mut leader);
-        assert_eq!(actions.len(), warnings + 1, "a warning once, an answer always");
+        assert_eq!(
+            actions.len(),
+            warnings + 1,
+            "only the first Hello causes a warning, but each gets a refusal"
+        );
         let reason = Refusal::ConfigMismatch { theirs: HASH, yours: 0xbad };
         let refused = PeerMessage::Refused { incarnation: incarnation_of(1), reason };
         assert_eq!(actions[warnings], send_to(1, refused));

@@ -31,11 +31,11 @@ fn admits_peer(actions: &[Action]) -> bool {
 }
 
 /// Restarts replica 2 of three in mode `disk`, in a view that replica 1 led.
-fn restarted(met: Vec<u32>) -> Replica {
+fn restarted(peer_storage_ids: Vec<u32>) -> Replica {
     let config = ReplicaConfig {
         incarnation: INCARNATION,
         born: incarnation_of(2),
-        met,
+        met: peer_storage_ids,
         durable: true,
         ..config(2, 3)
     };
@@ -79,7 +79,7 @@ fn hello_from_earlier_cluster_stops_no_member() {
         assert!(!admits_peer(&actions), "{actions:?}");
         assert_eq!(replica.role(), RoleName::Forming, "the old cluster's leader is not followed");
         hello(&mut replica, 0, 0);
-        assert_eq!(kinds(&drain(&mut replica))[1..3], [1, 0], "the present leader is welcome");
+        assert_eq!(kinds(&drain(&mut replica))[1..3], [1, 0], "the current leader gets a Welcome");
         welcomed_by(&mut replica, 0, 0, incarnation_of(0));
         assert!(admits_peer(&drain(&mut replica)));
         assert_eq!(replica.role(), RoleName::Follower);
@@ -112,7 +112,7 @@ fn repeated_hello_gets_only_welcome() {
         }
     }
     replica.on_tick(replica.config().hello_ns);
-    assert_eq!(kinds(&drain(&mut replica))[0], 1, "its first may have been lost");
+    assert_eq!(kinds(&drain(&mut replica))[0], 1, "the first Hello may have been lost");
 }
 
 /// A Hello from the leader's new incarnation may be a replay, so only its Welcome ends the view (L11).

@@ -19,7 +19,7 @@ fn start(me: u8, mut meta: ReplicaMeta, incarnation: u32, random: u64) -> Replic
 }
 
 /// Delivers the messages between the two until there are none. Returns the actions of `other`.
-fn handshake(one: &mut Replica, other: &mut Replica) -> Vec<Action> {
+fn handshake(first: &mut Replica, other: &mut Replica) -> Vec<Action> {
     let forward = |from: &mut Replica, to: &mut Replica| {
         let (actions, ReplicaConfig { me, incarnation, .. }) = (drain(from), from.config());
         sent(&actions, to.config().me.0)
@@ -27,7 +27,7 @@ fn handshake(one: &mut Replica, other: &mut Replica) -> Vec<Action> {
             .for_each(|message| to.on_peer_message(0, *me, *incarnation, message.clone()));
         actions
     };
-    (0..8).flat_map(|_| (forward(one, other), forward(other, one)).1).collect()
+    (0..8).flat_map(|_| (forward(first, other), forward(other, first)).1).collect()
 }
 
 #[test]

@@ -13,14 +13,14 @@ fn command() -> Vec<u8> {
 
 /// A client sends one window of its command.
 fn send(replica: &mut Replica, client: u64, request: u64, command: &[u8], from: usize) -> Vec<Action> {
-    for part in window(client, request, 1, command, from, 400) {
-        replica.on_part(0, address(client as u16), part);
+    for fragment in window(client, request, 1, command, from, 400) {
+        replica.on_fragment(0, address(client as u16), fragment);
     }
     drain(replica)
 }
 
-/// Returns the offset in the leader's only reply, which must be a `Have`.
-fn have(actions: &[Action]) -> usize {
+/// Returns the offset in the leader's only reply, which must be a fragment ack.
+fn acked_bytes(actions: &[Action]) -> usize {
     let [Action::Reply { bytes, .. }] = actions else { panic!("{actions:?}") };
     let Ok(Packet::Have(have)) = Packet::parse(bytes) else { panic!("{bytes:?}") };
     have.have as usize
@@ -35,8 +35,8 @@ pub(super) fn upload(replica: &mut Replica, client: u64, request: u64, command: 
         {
             return actions;
         }
-        assert!(have(&actions) > from);
-        from = have(&actions);
+        assert!(acked_bytes(&actions) > from);
+        from = acked_bytes(&actions);
     }
 }
 
@@ -67,28 +67,29 @@ fn fragmented_command_takes_consecutive_ops_and_one_reply() {
     drain(&mut replica);
     replica.on_quorum(0, op(last + 1));
     let announced = replies(&drain(&mut replica));
-    let (mut result, pull) = (Vec::new(), |have| FragmentAck { client: 7, request: READ | 1, have });
+    let (mut result, pull) =
+        (Vec::new(), |offset| FragmentAck { client: 7, request: READ | 1, have: offset });
     while result.len() < 1 + LENGTH {
-        replica.on_have(0, address(7), pull(result.len() as u32));
+        replica.on_fragment_ack(0, address(7), pull(result.len() as u32));
         for action in drain(&mut replica) {
             let Action::Reply { bytes, .. } = action else { panic!() };
             assert!(bytes.len() <= 400);
-            let Ok(Packet::Part(part)) = Packet::parse(&bytes) else { panic!() };
-            assert_eq!(part.offset as usize, result.len());
-            result.extend_from_slice(part.bytes);
+            let Ok(Packet::Part(fragment)) = Packet::parse(&bytes) else { panic!() };
+            assert_eq!(fragment.offset as usize, result.len());
+            result.extend_from_slice(fragment.bytes);
         }
     }
     assert_eq!(announced, [(7, ReplyStatus::Large, ClientReply::describe_large(&result).to_vec())]);
     assert_eq!(result, [b"\x02", "v".repeat(LENGTH).as_bytes()].concat());
     // Only the reader's address gets the result.
-    replica.on_have(0, address(8), pull(0));
+    replica.on_fragment_ack(0, address(8), pull(0));
     assert_eq!(replies(&drain(&mut replica)), [(8, ReplyStatus::TryAgain, b"busy".to_vec())]);
     // Unknown and expired results.
-    replica.on_have(0, address(7), FragmentAck { request: READ | 2, ..pull(0) });
+    replica.on_fragment_ack(0, address(7), FragmentAck { request: READ | 2, ..pull(0) });
     assert_eq!(replies(&drain(&mut replica)), [(7, ReplyStatus::TryAgain, b"busy".to_vec())]);
     replica.on_tick(60_000 * MS);
     drain(&mut replica);
-    replica.on_have(60_000 * MS, address(7), pull(0));
+    replica.on_fragment_ack(60_000 * MS, address(7), pull(0));
     assert_eq!(replies(&drain(&mut replica)), [(7, ReplyStatus::TryAgain, b"busy".to_vec())]);
 }
 
@@ -113,7 +114,7 @@ fn postponed_command_is_retried_without_full_upload() {
 #[test]
 fn invalid_fragments_are_rejected() {
     let mut replica = leading(3);
-    let part = |total_bytes, offset, bytes: &'static [u8], asks| Fragment {
+    let fragment = |total_bytes, offset, bytes: &'static [u8], asks| Fragment {
         client: 1,
         request: 1,
         attempt: 1,
@@ -122,30 +123,30 @@ fn invalid_fragments_are_rejected() {
         asks,
         bytes,
     };
-    let mut send_fragment = |part| {
-        replica.on_part(0, address(1), part);
+    let mut send_fragment = |fragment| {
+        replica.on_fragment(0, address(1), fragment);
         drain(&mut replica)
     };
-    assert_eq!(send_fragment(part(u32::MAX, 0, b"x", false)), []);
+    assert_eq!(send_fragment(fragment(u32::MAX, 0, b"x", false)), []);
     assert_eq!(
-        replies(&send_fragment(part(u32::MAX, 0, b"x", true))),
+        replies(&send_fragment(fragment(u32::MAX, 0, b"x", true))),
         [(1, ReplyStatus::BadRequest, vec![])]
     );
-    assert_eq!(send_fragment(part(10, 0, b"x", false)), []);
-    assert_eq!(have(&send_fragment(part(10, 5, b"x", true))), 1);
+    assert_eq!(send_fragment(fragment(10, 0, b"x", false)), []);
+    assert_eq!(acked_bytes(&send_fragment(fragment(10, 5, b"x", true))), 1);
     // An invalid command is rejected once it is complete.
     assert_eq!(
-        replies(&send_fragment(part(10, 1, b"nonsense!", true))),
+        replies(&send_fragment(fragment(10, 1, b"nonsense!", true))),
         [(1, ReplyStatus::BadRequest, vec![])]
     );
     // An unknown session is rejected before the upload completes.
     assert_eq!(
-        replies(&send_fragment(Fragment { request: 2, ..part(10, 0, b"x", true) })),
+        replies(&send_fragment(Fragment { request: 2, ..fragment(10, 0, b"x", true) })),
         [(1, ReplyStatus::SessionUnknown, vec![])]
     );
     let mut follower = following(3);
     for (asks, expected) in [(false, 0), (true, 1)] {
-        follower.on_part(0, address(1), part(10, 0, b"x", asks));
+        follower.on_fragment(0, address(1), fragment(10, 0, b"x", asks));
         let responses = replies(&drain(&mut follower));
         assert_eq!(responses, vec![(1, ReplyStatus::NotLeader, vec![]); expected]);
     }
@@ -162,16 +163,16 @@ fn late_fragment_does_not_disturb_next_command() {
         replica.on_quorum(0, last);
         drain(&mut replica);
     }
-    let known = have(&send(&mut replica, 7, 2, &command, 0));
+    let known = acked_bytes(&send(&mut replica, 7, 2, &command, 0));
     for from in [0, 5000] {
         // The duplicate gets the cached reply and has no other effect.
         send(&mut replica, 7, 1, &command, from);
-        let mut parts: Vec<Fragment<'_>> = window(7, 1, 1, &command, from, 400).collect();
-        parts.truncate(3);
-        parts.into_iter().for_each(|part| replica.on_part(0, address(7), part));
+        let mut fragments: Vec<Fragment<'_>> = window(7, 1, 1, &command, from, 400).collect();
+        fragments.truncate(3);
+        fragments.into_iter().for_each(|fragment| replica.on_fragment(0, address(7), fragment));
         drain(&mut replica);
     }
-    assert!(have(&send(&mut replica, 7, 2, &command, known)) > known);
+    assert!(acked_bytes(&send(&mut replica, 7, 2, &command, known)) > known);
 }
 
 /// A write that is applied returns its result, however long the old value is.

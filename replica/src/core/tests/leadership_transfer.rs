@@ -34,23 +34,26 @@ fn transfer_drains_writes_and_redirects_held_requests() {
     let (before, after) = actions.split_at(saved);
     assert_eq!([sent(before, 1), sent(before, 2)], [[&start_view_change(2)]; 2], "all save at the same time");
     assert_eq!(sent(after, 2), [&start_view_change(2), &PeerMessage::DoViewChange { view: View(2), vote }]);
-    assert!(!replica.transfer_leadership(0), "it is the best log, perhaps the only one");
+    assert!(!replica.transfer_leadership(0), "the next leader may still need this log");
 
     let actions = deliver(&mut replica, 0, 2, start_view(2, 0, 1, 1));
     assert_eq!(redirections(&actions), [(8, ReplyStatus::NotLeader, 2), (9, ReplyStatus::NotLeader, 2)]);
-    assert!(!actions.iter().any(|action| matches!(action, Action::SaveState { .. })), "and only once");
+    assert!(
+        !actions.iter().any(|action| matches!(action, Action::SaveState { .. })),
+        "the view is saved only once"
+    );
     assert!(replica.transfer_leadership(0));
 }
 
 #[test]
 fn transfer_ends_immediately_without_successor() {
-    assert!(following(3).transfer_leadership(0), "it leads nothing");
+    assert!(following(3).transfer_leadership(0), "it is not the leader");
     assert!(leading(1).transfer_leadership(0), "it is alone");
     let mut replica = leading(3);
     commit_write(&mut replica, 7, 1);
     drain(&mut replica);
     assert!(replica.transfer_leadership(0), "no member is known to have everything");
-    assert!(leading(3).transfer_leadership(10_000 * MS), "nobody was heard for long");
+    assert!(leading(3).transfer_leadership(10_000 * MS), "no member has responded recently");
     assert!(replica.is_leading());
 }
 

@@ -209,13 +209,13 @@ fn promotion_needs_all_members_to_know_learner() {
     let rejection = ChangeRejection::Stranger { member: id(LEARNER), to: id(2) };
     assert_eq!(replica.change_vote(0, id(LEARNER), true, false), ChangeProgress::Refused(rejection));
     // A member that was down learns of the voter from the log, and continues.
-    let mut away = Replica::new(0, config(1, 3)).unwrap();
-    introduce(&mut away, 0, 0);
+    let mut returning = Replica::new(0, config(1, 3)).unwrap();
+    introduce(&mut returning, 0, 0);
     let mut payload = bytes::BytesMut::new();
     batch::encode_header(0, &mut payload);
     BatchEntry::whole(0, 0, &15_u32.to_le_bytes()).encode(&mut payload);
-    away.on_logged(0, View(0), op(1), op(1), op(1), &payload);
-    assert!(drain(&mut away).contains(&Action::Warn(Warning::UnknownVoter(id(LEARNER)))));
+    returning.on_logged(0, View(0), op(1), op(1), op(1), &payload);
+    assert!(drain(&mut returning).contains(&Action::Warn(Warning::UnknownVoter(id(LEARNER)))));
 }
 
 /// One of two voters is down, so the other cannot commit any change.

@@ -150,12 +150,12 @@ fn drain(replica: &mut Replica) -> Vec<Action> {
 
 /// Delivers a peer's response that it has no cluster ID yet.
 fn report_no_cluster_id(replica: &mut Replica, now: u64, from: u8, incarnation: u32) {
-    let answers = replica.config().incarnation;
+    let own_incarnation = replica.config().incarnation;
     replica.on_peer_message(
         now,
         id(from),
         incarnation,
-        PeerMessage::Founding { number: 0, answers, asks: false },
+        PeerMessage::Founding { number: 0, answers: own_incarnation, asks: false },
     );
 }
 

@@ -33,8 +33,8 @@ impl Network {
         let old = &self.replicas[usize::from(member)];
         let (mut meta, incarnation) = (old.state.meta().clone(), old.config().incarnation + 100);
         meta.record_incarnation(old.config().incarnation, incarnation);
-        let met = (0..self.replicas.len() as u8).map(incarnation_of).collect();
-        let config = ReplicaConfig { past: meta, met, incarnation, ..old.config().clone() };
+        let peer_storage_ids = (0..self.replicas.len() as u8).map(incarnation_of).collect();
+        let config = ReplicaConfig { past: meta, met: peer_storage_ids, incarnation, ..old.config().clone() };
         let snapshot =
             (old.applied() > op(0)).then(|| (old.applied(), old.service().snapshot(old.applied()).encode()));
         let log = old.log().entries_from(op(1)).cloned().collect();

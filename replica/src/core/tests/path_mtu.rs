@@ -24,8 +24,8 @@ fn write(replica: &mut Replica, client: u64) -> Vec<Action> {
 #[test]
 fn batches_fit_smallest_path_mtu() {
     let mut leader = leading(3);
-    let wide = write(&mut leader, 1);
-    assert_eq!((prepares(&wide), longest(&wide)), (vec![(1, 1)], 400 - PEER_MESSAGE_OVERHEAD));
+    let full_size = write(&mut leader, 1);
+    assert_eq!((prepares(&full_size), longest(&full_size)), (vec![(1, 1)], 400 - PEER_MESSAGE_OVERHEAD));
 
     receive(&mut leader, 0, 2, mtu_report(SHORT));
     commit_all(&mut leader);
@@ -40,7 +40,7 @@ fn batches_fit_smallest_path_mtu() {
 
     commit_all(&mut leader);
     receive(&mut leader, 0, 2, mtu_report(9000));
-    assert_eq!(longest(&write(&mut leader, 4)), longest(&wide));
+    assert_eq!(longest(&write(&mut leader, 4)), longest(&full_size));
 }
 
 #[test]

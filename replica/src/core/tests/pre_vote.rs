@@ -10,7 +10,7 @@ fn pre_vote_needs_quorum() {
     let pre_vote = PeerMessage::Suspect { view: View(0) };
     assert!(sent(&drain(&mut replica), 3).contains(&&pre_vote));
     assert_eq!(deliver(&mut replica, timeout, 2, pre_vote.clone()), []);
-    assert_eq!(deliver(&mut replica, timeout, 2, pre_vote.clone()), [], "the same one again");
+    assert_eq!(deliver(&mut replica, timeout, 2, pre_vote.clone()), [], "a duplicate does not count");
     assert_eq!(deliver(&mut replica, timeout, 3, pre_vote.clone()), [Action::Freeze], "three of five");
 
     // A follower that hears the leader does not join.

@@ -126,7 +126,7 @@ fn acknowledge(replica: &mut Replica, by: &[u8]) {
 }
 
 /// Whether a read at that time is answered without a round.
-fn is_read_at(replica: &mut Replica, ms: u64, request: u64) -> bool {
+fn serves_lease_read_at(replica: &mut Replica, ms: u64, request: u64) -> bool {
     submit(replica, ms * MS, 8, READ | request, &get());
     replica.read_by_lease(ms * MS);
     let actions = drain(replica);
@@ -140,8 +140,8 @@ fn leader_reads_locally_under_lease() {
     let mut replica = leader_with_grants([300; 4]);
     acknowledge(&mut replica, &[1, 3]);
     // The lease ends 300 ms after the op was sent, minus the margin for clock drift.
-    assert!(is_read_at(&mut replica, 1101, 2) && is_read_at(&mut replica, 1239, 3));
-    assert!(!is_read_at(&mut replica, 1240, 4), "the next op is not acknowledged yet");
+    assert!(serves_lease_read_at(&mut replica, 1101, 2) && serves_lease_read_at(&mut replica, 1239, 3));
+    assert!(!serves_lease_read_at(&mut replica, 1240, 4), "the next op is not acknowledged yet");
     assert_eq!(replica.status().counters.reads_by_lease, 2);
 }
 
@@ -186,8 +186,11 @@ fn read_of_expired_key_waits_for_op() {
 fn lease_is_limited_by_shortest_grant_in_quorum() {
     let mut replica = leader_with_grants([300, 100, 200, 300]);
     acknowledge(&mut replica, &[1, 2, 3]);
-    assert!(is_read_at(&mut replica, 1159, 2), "two suffice, and the two longest are of 200 ms");
-    assert!(!is_read_at(&mut replica, 1160, 3));
+    assert!(
+        serves_lease_read_at(&mut replica, 1159, 2),
+        "two grants suffice, and the second longest is 200 ms"
+    );
+    assert!(!serves_lease_read_at(&mut replica, 1160, 3));
 }
 
 #[test]
@@ -195,14 +198,14 @@ fn lease_needs_quorum_of_grants() {
     // Members of an earlier release grant no lease. Later cases: too few acks, and a suspended host.
     let mut replica = leader_with_grants([300, 0, 0, 0]);
     acknowledge(&mut replica, &[1, 2, 3, 4]);
-    assert!(!is_read_at(&mut replica, 1101, 2));
+    assert!(!serves_lease_read_at(&mut replica, 1101, 2));
     let mut replica = leader_with_grants([300; 4]);
     acknowledge(&mut replica, &[1]);
-    assert!(!is_read_at(&mut replica, 1101, 2));
+    assert!(!serves_lease_read_at(&mut replica, 1101, 2));
     replica.on_acked(id(2), op(1));
-    assert!(is_read_at(&mut replica, 1102, 3));
+    assert!(serves_lease_read_at(&mut replica, 1102, 3));
     replica.lose_lease();
-    assert!(!is_read_at(&mut replica, 1103, 4), "the host was suspended");
+    assert!(!serves_lease_read_at(&mut replica, 1103, 4), "the host was suspended");
 }
 
 /// The member may have restarted with a configuration that grants no lease.
@@ -210,9 +213,9 @@ fn lease_needs_quorum_of_grants() {
 fn member_restart_ends_lease() {
     let mut replica = leader_with_grants([300; 4]);
     acknowledge(&mut replica, &[1, 3]);
-    assert!(is_read_at(&mut replica, 1101, 2));
+    assert!(serves_lease_read_at(&mut replica, 1101, 2));
     rejoin(&mut replica, 1102 * MS, 3, 200);
-    assert!(!is_read_at(&mut replica, 1103, 3));
+    assert!(!serves_lease_read_at(&mut replica, 1103, 3));
 }
 
 /// Reads trigger a renewal in the background, and do not wait for it.
@@ -220,14 +223,14 @@ fn member_restart_ends_lease() {
 fn lease_is_renewed_before_expiry() {
     let mut replica = leader_with_grants([300; 4]);
     acknowledge(&mut replica, &[1, 3]);
-    assert!(is_read_at(&mut replica, 1119, 2));
+    assert!(serves_lease_read_at(&mut replica, 1119, 2));
     submit(&mut replica, 1121 * MS, 8, READ | 3, &get());
     replica.read_by_lease(1121 * MS);
     let actions = drain(&mut replica);
     assert_eq!((prepares(&actions), replies(&actions).len()), (vec![(2, 2)], 1));
     replica.on_quorum(1160 * MS, op(2));
     [1, 3].into_iter().for_each(|peer| replica.on_acked(id(peer), op(2)));
-    assert!(is_read_at(&mut replica, 1350, 4));
+    assert!(serves_lease_read_at(&mut replica, 1350, 4));
     // Without reads, the lease is not renewed.
     replica.on_tick(2000 * MS);
     assert_eq!(prepares(&drain(&mut replica)), []);
@@ -268,7 +271,7 @@ fn leader_leaving_releases_grant() {
     assert_eq!(votes(&actions), 1);
     let (mut replica, _) = follower_with_grant(2);
     receive(&mut replica, 610 * MS, 0, start_view_change(2));
-    assert_eq!(votes(&drain(&mut replica)), 1, "it leaves later than others");
+    assert_eq!(votes(&drain(&mut replica)), 1, "the leader leaves the view after another member");
 }
 
 /// Its previous incarnation may have granted a lease.

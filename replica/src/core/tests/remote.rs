@@ -129,12 +129,16 @@ impl World {
         let (replica, from) = (&mut self.replicas[member], address(99));
         match Packet::parse(payload).unwrap() {
             Packet::Request(request) => replica.on_request(self.now, from, request),
-            Packet::Part(part) if self.is_old => {
-                replica.on_part(self.now, from, Fragment { attempt: part.attempt & 0xff, ..part });
+            Packet::Part(fragment) if self.is_old => {
+                replica.on_fragment(
+                    self.now,
+                    from,
+                    Fragment { attempt: fragment.attempt & 0xff, ..fragment },
+                );
             }
-            Packet::Part(part) => replica.on_part(self.now, from, part),
-            Packet::Have(have) if self.is_old && have.have as usize > 2 * MB => panic!("{have:?}"),
-            Packet::Have(have) => replica.on_have(self.now, from, have),
+            Packet::Part(fragment) => replica.on_fragment(self.now, from, fragment),
+            Packet::Have(ack) if self.is_old && ack.have as usize > 2 * MB => panic!("{ack:?}"),
+            Packet::Have(ack) => replica.on_fragment_ack(self.now, from, ack),
             other => panic!("{other:?}"),
         }
         self.respond(member);
@@ -151,9 +155,9 @@ impl World {
                 Ok(Packet::Reply(reply)) if reply.status == ReplyStatus::Ok && self.commit_ns > 0 => {
                     self.schedule(self.now + self.commit_ns, Event::Response(bytes.to_vec()));
                 }
-                Ok(Packet::Part(part)) if self.is_old => {
+                Ok(Packet::Part(fragment)) if self.is_old => {
                     let mut bytes = Vec::new();
-                    Fragment { attempt: 0, ..part }.encode(&mut bytes);
+                    Fragment { attempt: 0, ..fragment }.encode(&mut bytes);
                     self.transmit(None, &bytes);
                 }
                 _ => self.transmit(None, &bytes),

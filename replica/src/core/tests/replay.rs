@@ -229,12 +229,12 @@ fn outdated_refusal_is_ignored() {
 fn replayed_path_mtu_is_ignored() {
     let report = |payload_bytes| PeerMessage::Reach { payload_bytes };
     let mut leader = leading(3);
-    let wide = leader.batch_bytes_max();
+    let full_size = leader.batch_bytes_max();
     deliver(&mut leader, 0, 1, report(300));
-    assert!(leader.batch_bytes_max() < wide);
+    assert!(leader.batch_bytes_max() < full_size);
     deliver(&mut leader, 0, 1, report(9000));
     replay(&mut leader, 0, 1, &report(300));
-    assert_eq!(leader.batch_bytes_max(), wide);
+    assert_eq!(leader.batch_bytes_max(), full_size);
 }
 
 /// The limit may have been raised since.

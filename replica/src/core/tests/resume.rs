@@ -25,8 +25,9 @@ impl Group {
             let mut meta = ReplicaMeta::default();
             meta.degrade_log(state);
             meta.starts.record_start(Entropy { unix_ms: 0, random: u64::from(incarnation_of(me)) << 16 });
-            let met = (0..members as u8).map(incarnation_of).collect();
-            let config = ReplicaConfig { past: meta, met, durable: true, ..config(me, members) };
+            let peer_storage_ids = (0..members as u8).map(incarnation_of).collect();
+            let config =
+                ReplicaConfig { past: meta, met: peer_storage_ids, durable: true, ..config(me, members) };
 
             // A damaged log may claim a view of which it holds nothing.
             let last_normal_view = View(4 + u64::from(state == Incomplete && me == 0));

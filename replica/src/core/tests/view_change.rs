@@ -282,15 +282,15 @@ fn stale_announcements_do_not_advance_view() {
 #[test]
 fn host_limits_expire_with_view() {
     let mut replica = leading(3);
-    let wide = replica.batch_bytes_max();
+    let full_size = replica.batch_bytes_max();
     deliver(&mut replica, 0, 2, PeerMessage::Host { unix_ms: 0, state_bytes: 5 });
     deliver(&mut replica, 0, 2, PeerMessage::Reach { payload_bytes: 300 });
-    assert!(replica.state_bytes_max() == Some(5) && replica.batch_bytes_max() < wide);
+    assert!(replica.state_bytes_max() == Some(5) && replica.batch_bytes_max() < full_size);
     leave_view(&mut replica, 1, 3);
     drain(&mut replica);
     deliver(&mut replica, 0, 1, do_view_change(3, vote(0, 0, 0)));
     assert!(replica.is_leading());
-    assert_eq!((replica.state_bytes_max(), replica.batch_bytes_max()), (None, wide));
+    assert_eq!((replica.state_bytes_max(), replica.batch_bytes_max()), (None, full_size));
 }
 
 const SECOND: u64 = 1000 * MS;

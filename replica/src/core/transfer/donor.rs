@@ -29,9 +29,10 @@ const IDLE_NS: u64 = 10_000_000_000;
 const RESTORE_MIB_NS: u64 = 50_000_000;
 /// A member that makes no progress for this many of its longest retry intervals yields to one that waits.
 const STALLED_RETRIES: u64 = 3;
-/// The same time for a member that waits for its restore. It doubles with each one that yields, so slow ones finish in the end.
+/// The stall timeout for a member that waits for its restore. It doubles each time such a member yields, so
+/// slow restores finish eventually.
 const RESTORE_PAUSE_NS: u64 = 30_000_000_000;
-/// A reader that gets nothing from the encoder for this long is told to wait.
+/// A reader that gets nothing from the encoder for this long is sent a keepalive.
 const KEEPALIVE_NS: u64 = 50_000_000;
 /// How often the encoder is polled.
 const POLL_NS: u64 = 1_000_000;
@@ -264,7 +265,7 @@ impl Donor {
     }
 
     /// A client requests a chunk of a backup.
-    pub fn on_get_copy(
+    pub fn on_backup_request(
         &mut self,
         ctx: &mut Context,
         state: &State,
@@ -285,14 +286,14 @@ impl Donor {
             let offset = if out.op == op { offset } else { 0 };
             if let Some(bytes) = stream.read_at(offset, room) {
                 out.sent_at = ctx.now;
-                let part = SnapshotChunk {
+                let chunk = SnapshotChunk {
                     nonce,
                     op: out.op,
                     total_bytes: stream.total_bytes(),
                     offset,
                     bytes: &bytes,
                 };
-                return ctx.send_datagram(to, CHUNK_HEADER_BYTES + bytes.len(), |out| part.encode(out));
+                return ctx.send_datagram(to, CHUNK_HEADER_BYTES + bytes.len(), |out| chunk.encode(out));
             }
             if !out.needs_keepalive(ctx.now) {
                 // The chunk will be ready when the client retries.

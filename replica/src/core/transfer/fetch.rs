@@ -77,7 +77,7 @@ impl Fetch {
         {
             Some(earlier) => Self {
                 upto,
-                requester: requester(ctx, earlier.have().0),
+                requester: requester(ctx, earlier.last_op().0),
                 download: earlier
                     .download
                     .map(|old| Download { requester: requester(ctx, old.requester.received()), ..old }),
@@ -110,13 +110,13 @@ impl Fetch {
         self.download.as_ref()
     }
 
-    fn have(&self) -> OpNumber {
+    fn last_op(&self) -> OpNumber {
         let base = self.fetched.snapshot.as_ref().map_or(self.fetched.keep, IncomingSnapshot::op);
         self.fetched.entries.last().map_or(base, |entry| entry.last)
     }
 
     fn is_done(&self) -> bool {
-        self.download.is_none() && self.have() >= self.upto
+        self.download.is_none() && self.last_op() >= self.upto
     }
 
     /// Ends the fetch if it is complete.
@@ -133,7 +133,7 @@ impl Fetch {
         if let Some(download) = &mut self.download {
             return download.request(ctx, self.donor);
         }
-        let end = self.upto.0.min(self.have().0 + AHEAD_OPS);
+        let end = self.upto.0.min(self.last_op().0 + AHEAD_OPS);
         while let Some(ops) = self.requester.next_request(ctx.now, end, self.block_ops, BLOCK_BYTES as u32) {
             let (after, upto) = (OpNumber(ops.start), OpNumber(ops.end));
             ctx.send(self.donor, PeerMessage::GetState { view: self.view, after, upto });
@@ -141,7 +141,7 @@ impl Fetch {
     }
 
     pub fn on_batch(&mut self, ctx: &mut Context, entry: LogEntry) -> bool {
-        let before = self.have();
+        let before = self.last_op();
         if self.download.is_some() || entry.first <= before || entry.first.0 > before.0 + AHEAD_OPS {
             return false;
         }
@@ -149,10 +149,10 @@ impl Fetch {
         let block_ops = (BLOCK_BYTES / entry.payload.len().max(1) as u64).saturating_mul(ops.end - ops.start);
         self.block_ops = block_ops.clamp(1, ctx.config.repair_ops);
         self.early.insert(entry.first, entry);
-        while let Some(entry) = self.early.remove(&self.have().next()) {
+        while let Some(entry) = self.early.remove(&self.last_op().next()) {
             self.fetched.entries.push(entry);
         }
-        let have = self.have();
+        let have = self.last_op();
         let is_new = self.requester.on_received(ctx.now, if have > before { 0..have.0 } else { ops });
         self.request(ctx);
         is_new || have > before
@@ -160,7 +160,7 @@ impl Fetch {
 
     /// The donor's log starts at `oldest`.
     pub fn on_compacted(&mut self, ctx: &mut Context, oldest: OpNumber) -> bool {
-        if self.download.is_some() || oldest <= self.have().next() {
+        if self.download.is_some() || oldest <= self.last_op().next() {
             return false;
         }
         if self.fetched.snapshot.take().is_some() {
@@ -185,12 +185,12 @@ impl Fetch {
             Some(ChunkResult::Partial) => {}
             Some(ChunkResult::Complete(snapshot)) => {
                 self.download = None;
-                if snapshot.op() > self.have() {
+                if snapshot.op() > self.last_op() {
                     self.fetched.entries.clear();
                     self.early.clear();
                     self.fetched.snapshot = Some(snapshot);
                 }
-                self.requester = requester(ctx, self.have().0);
+                self.requester = requester(ctx, self.last_op().0);
             }
         }
         self.request(ctx);

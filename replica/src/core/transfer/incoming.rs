@@ -1,9 +1,10 @@
 //! Restores a snapshot into a new state machine while it arrives.
 //!
 //! [`StateMachine::restore`] pulls its input, so it runs on a thread that reads from a bounded queue. The replica requests nothing
-//! while the queue is full. A node polls it. A simulated replica waits for the thread, whose timing then never changes what the core does.
+//! while the queue is full. A real node polls the queue. A simulated replica waits for the thread, whose
+//! timing then never changes what the core does.
 //!
-//! The receiver holds less than 13 MiB of encoded bytes: [`QUEUED_BYTES`], a request window of 4 MiB, and a few parts.
+//! The receiver holds less than 13 MiB of encoded bytes: [`QUEUED_BYTES`], a request window of 4 MiB, and a few chunks.
 //! A machine without [`StateMachine::restores_concurrently`] is restored only when the whole snapshot is installed.
 
 use std::any::Any;
@@ -24,7 +25,7 @@ use crate::machine::{Factory, STACK_BYTES, StateMachine, guarded, panic_message}
 
 /// Enough to keep receiving while the storage syncs.
 const QUEUED_BYTES: usize = 8 << 20;
-const PART: u64 = CHUNK_BYTES as u64;
+const CHUNK_LEN: u64 = CHUNK_BYTES as u64;
 
 /// A restored `Service`, whose type is erased so that the protocol's components need no type parameter.
 type Outcome = Result<(Box<dyn Any + Send>, Box<dyn Staged>), String>;
@@ -66,16 +67,16 @@ impl<M: StateMachine> Restorer<M> {
 
     pub fn start(&self, op: OpNumber, total_bytes: u64, client_sessions_max: usize) -> IncomingSnapshot {
         let (factory, mut staged) = (self.factory.clone(), self.staging.begin());
-        let restore = move |parts: &mut dyn Iterator<Item = Vec<u8>>| -> Outcome {
+        let restore = move |chunks: &mut dyn Iterator<Item = Vec<u8>>| -> Outcome {
             let mut machine = factory.make();
             let stages_checkpoint = machine.as_on_disk().is_some_and(|machine| machine.is_durable());
-            let parts = parts.inspect(|part| {
+            let chunks = chunks.inspect(|chunk| {
                 if !stages_checkpoint {
-                    staged.write(part);
+                    staged.write(chunk);
                 }
             });
             let (mut service, last) =
-                Service::restore_parts(machine, parts, total_bytes, client_sessions_max)
+                Service::restore_chunks(machine, chunks, total_bytes, client_sessions_max)
                     .map_err(|error| error.to_string())?;
             if last != op {
                 return Err(format!("it does not end at the declared op {op}"));
@@ -87,11 +88,11 @@ impl<M: StateMachine> Restorer<M> {
         };
         let is_abandoned = Arc::new(AtomicBool::new(false));
         let worker = if self.is_concurrent {
-            let (queue, parts) = sync_channel(QUEUED_BYTES / CHUNK_BYTES);
+            let (queue, chunks) = sync_channel(QUEUED_BYTES / CHUNK_BYTES);
             let stop = Arc::clone(&is_abandoned);
             let run = move || {
                 let is_wanted = || !stop.load(Ordering::Relaxed);
-                let restored = restore(&mut parts.iter().take_while(|_| is_wanted()));
+                let restored = restore(&mut chunks.iter().take_while(|_| is_wanted()));
                 if is_wanted() { restored } else { Err("the transfer was abandoned".into()) }
             };
             let thread = thread::Builder::new().name("restore".into()).stack_size(STACK_BYTES).spawn(run);
@@ -103,7 +104,7 @@ impl<M: StateMachine> Restorer<M> {
         IncomingSnapshot {
             op,
             total_bytes,
-            parts: BTreeMap::new(),
+            chunks: BTreeMap::new(),
             released: 0,
             is_abandoned,
             worker,
@@ -118,7 +119,7 @@ enum Worker {
         queue: Option<SyncSender<Vec<u8>>>,
         thread: io::Result<JoinHandle<Outcome>>,
     },
-    /// The snapshot becomes a single part, so its checksum is verified first. The mutex only keeps the replica `Sync`.
+    /// The snapshot becomes a single chunk, so its checksum is verified first. The mutex only keeps the replica `Sync`.
     Deferred {
         bytes: Vec<u8>,
         restore: Mutex<Restore>,
@@ -136,8 +137,8 @@ impl fmt::Debug for Worker {
 pub struct IncomingSnapshot {
     op: OpNumber,
     total_bytes: u64,
-    /// The parts that are being reassembled, by offset.
-    parts: BTreeMap<u64, Vec<u8>>,
+    /// The chunks that are being reassembled, by offset.
+    chunks: BTreeMap<u64, Vec<u8>>,
     /// The bytes before this offset have gone to the worker.
     released: u64,
     is_abandoned: Arc<AtomicBool>,
@@ -151,18 +152,18 @@ impl IncomingSnapshot {
         self.op
     }
 
-    /// Adds a chunk.
-    pub fn write(&mut self, offset: u64, chunk: &[u8]) {
-        let (mut at, end) = (offset.max(self.released), self.total_bytes.min(offset + chunk.len() as u64));
+    /// Adds the bytes of one datagram.
+    pub fn write(&mut self, offset: u64, fragment: &[u8]) {
+        let (mut at, end) = (offset.max(self.released), self.total_bytes.min(offset + fragment.len() as u64));
         while at < end {
-            let start = at - at % PART;
-            let part = self
-                .parts
+            let start = at - at % CHUNK_LEN;
+            let chunk = self
+                .chunks
                 .entry(start)
-                .or_insert_with(|| vec![0; PART.min(self.total_bytes - start) as usize]);
-            let length = (end.min(start + PART) - at) as usize;
-            part[(at - start) as usize..][..length]
-                .copy_from_slice(&chunk[(at - offset) as usize..][..length]);
+                .or_insert_with(|| vec![0; CHUNK_LEN.min(self.total_bytes - start) as usize]);
+            let length = (end.min(start + CHUNK_LEN) - at) as usize;
+            chunk[(at - start) as usize..][..length]
+                .copy_from_slice(&fragment[(at - offset) as usize..][..length]);
             at += length as u64;
         }
     }
@@ -170,33 +171,33 @@ impl IncomingSnapshot {
     /// Passes on what has arrived before `received`. Returns false if that, or [`Self::finish`] once all has arrived, has to wait.
     pub fn feed(&mut self, received: u64, may_wait: bool) -> bool {
         self.may_wait = may_wait;
-        // The last part waits for the end, so no work is spent on a small snapshot that is abandoned.
-        while self.released + PART < received.min(self.total_bytes) {
-            if !self.release_part() {
+        // The last chunk waits for the end, so no work is spent on a small snapshot that is abandoned.
+        while self.released + CHUNK_LEN < received.min(self.total_bytes) {
+            if !self.release_chunk() {
                 return false;
             }
         }
-        may_wait || received < self.total_bytes || (self.release_part() && self.close())
+        may_wait || received < self.total_bytes || (self.release_chunk() && self.close())
     }
 
-    fn release_part(&mut self) -> bool {
-        let Some(part) = self.parts.remove(&self.released) else {
-            self.released = self.total_bytes.min(self.released + PART);
+    fn release_chunk(&mut self) -> bool {
+        let Some(chunk) = self.chunks.remove(&self.released) else {
+            self.released = self.total_bytes.min(self.released + CHUNK_LEN);
             return true;
         };
         // If the thread has failed, `finish` reports why.
         match self.worker.as_deref_mut() {
-            Some(Worker::Thread { queue: Some(queue), .. }) if self.may_wait => drop(queue.send(part)),
+            Some(Worker::Thread { queue: Some(queue), .. }) if self.may_wait => drop(queue.send(chunk)),
             Some(Worker::Thread { queue: Some(queue), .. }) => {
-                if let Err(TrySendError::Full(part)) = queue.try_send(part) {
-                    self.parts.insert(self.released, part);
+                if let Err(TrySendError::Full(chunk)) = queue.try_send(chunk) {
+                    self.chunks.insert(self.released, chunk);
                     return false;
                 }
             }
-            Some(Worker::Deferred { bytes, .. }) => bytes.extend(part),
+            Some(Worker::Deferred { bytes, .. }) => bytes.extend(chunk),
             _ => {}
         }
-        self.released += PART;
+        self.released += CHUNK_LEN;
         true
     }
 
@@ -209,7 +210,7 @@ impl IncomingSnapshot {
 
     /// Waits for the verified state. The caller must install it, and pass the bytes on to the storage.
     pub fn finish<M: StateMachine>(mut self) -> Result<(Service<M>, Bytes), String> {
-        self.release_part();
+        self.release_chunk();
         let (service, staged) = self.join().expect("only `finish` and `drop` join")?;
         let mut service: Service<M> = *service.downcast().expect("a replica has one type of state machine");
         service.on_disk().into_iter().for_each(|machine| machine.keep_files());

@@ -20,7 +20,7 @@ use crate::machine::{
 
 const CHECKPOINT: u64 = u64::from_le_bytes(*b"eDskChk1");
 const SNAPSHOT: u64 = u64::from_le_bytes(*b"eDskSnp1");
-/// A batch deletes the records of at most this many ops for each of its own, so that no commit deletes them all.
+/// For each op in a batch, its commit deletes the records of at most this many old ops. This bounds the work of one commit.
 const DELETED_PER_OP: u64 = 16;
 const NOT_OPEN: &str = "the state machine is not open";
 
@@ -50,7 +50,7 @@ pub struct OnDisk {
     replay: Replay,
     /// The entries of the current batch, if one has begun.
     batch: Option<Vec<u8>>,
-    /// Callers other than a node do not end batches.
+    /// Whether each op is its own batch, because only a node calls `end_batch`.
     commits_each_op: bool,
     timer_failure: Option<String>,
 }
@@ -202,7 +202,7 @@ impl OnDisk {
         Ok(Image::new(0, move |out| out.write_all(&bytes)))
     }
 
-    /// Call before the storage gets the first checkpoint of a restored machine.
+    /// Protects the machine's directory from deletion. Call this before storing the first checkpoint of a restored machine.
     pub(crate) fn keep_files(&self) {
         self.opened.iter().for_each(|(_, directory)| self.directories().keep(directory, self.op));
     }

@@ -120,8 +120,8 @@ impl Directories {
         Ok(())
     }
 
-    /// Discards what earlier runs left beside `current`. A complete directory stays until the member has stored a checkpoint after
-    /// `op`, because a damaged log may have lost the reference to it.
+    /// Deletes the directories of earlier runs, except `current`. A complete directory stays until the member
+    /// has stored a checkpoint after `op`, because a damaged log may have lost the reference to it.
     pub(super) fn collect_garbage(&self, current: u64, op: u64) -> io::Result<()> {
         for entry in fs::read_dir(&self.root)? {
             let file_name = entry?.file_name();

@@ -61,13 +61,13 @@ pub trait DiskStateMachine: Any + Send {
     /// Runs a read-only query and appends its response to `response`.
     fn read(&self, query: &[u8], response: &mut Vec<u8>);
 
-    /// Like [`Self::read`], which a node calls only through this method, but it can fail; see [`DiskApp::read`].
+    /// A fallible [`Self::read`]. A node runs all queries through this method; see [`DiskApp::read`](crate::DiskApp::read).
     fn try_read(&self, query: &[u8], response: &mut Vec<u8>) -> Result<(), MachineError> {
         self.read(query, response);
         Ok(())
     }
 
-    /// See [`DiskApp::state_digest`]. By default, members compare only their responses.
+    /// See [`DiskApp::state_digest`](crate::DiskApp::state_digest). By default, members compare only their responses.
     fn state_digest(&self) -> Result<Option<StateDigest>, MachineError> {
         Ok(None)
     }

@@ -1,7 +1,8 @@
 //! Hashes serde values so that equal values agree, whatever the order of their hash tables.
 //!
-//! Serde shows a `HashSet` and a `Vec` alike, so the order of a sequence counts only if its type's name says that it has one. Empty
-//! values hash to 0, and a struct skips such fields, so a new field with an empty default changes no digest.
+//! Serde serialises a `HashSet` and a `Vec` alike, so element order counts only if the type's name is that of
+//! a list. Empty values hash to 0, and a struct skips such fields, so a new field with an empty default
+//! changes no digest.
 
 use std::any::type_name;
 use std::fmt;

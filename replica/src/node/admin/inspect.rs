@@ -44,7 +44,7 @@ impl Admin {
         self.timers.clone().with_timeout(call, || false)
     }
 
-    /// Only the wait for the closure's turn has a timeout.
+    /// Runs `read` on the local state. The timeout applies only until the closure starts.
     pub(crate) fn inspect<S: 'static, T: Send + 'static>(
         &self,
         read: impl FnOnce(&S) -> T + Send + 'static,

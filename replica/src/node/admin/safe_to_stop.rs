@@ -184,10 +184,10 @@ fn unsafe_reason(
         }
     }
     let members = voters.len();
-    let left = remaining().count() - usize::from(leaving.is_none());
+    let remaining_count = remaining().count() - usize::from(leaving.is_none());
     // One of two voters cannot commit alone, but it holds all the data.
     let needed = (members / 2 + 1).min(members - 1).max(1);
-    if left < needed {
+    if remaining_count < needed {
         if let Some(id) = voters.iter().find(|id| Some(**id) != leaving && is_stopping(**id)) {
             return Some(NotSafe::Stopping(*id as u8));
         }
@@ -196,7 +196,7 @@ fn unsafe_reason(
     }
     let is_stalled = |replica: &&Status| stalled.is_some_and(|stalled| stalled.contains(&replica.id.index()));
     if let Some(Status { id, .. }) = remaining().find(is_stalled)
-        && left < needed + remaining().filter(is_stalled).count()
+        && remaining_count < needed + remaining().filter(is_stalled).count()
     {
         return Some(NotSafe::Stalled(id.0));
     }
@@ -276,8 +276,8 @@ mod tests {
         assert_eq!(with(|status| *status = None), ["replica 2 does not respond"; 2]);
         let old = with(|status| status.as_mut().unwrap().replica.view = View(3));
         assert!(old[1].contains("in view 3"), "{old:?}");
-        let leaves = with(|status| status.as_mut().unwrap().node.leaving = Leaving::Now);
-        assert_eq!(leaves, ["replica 2 is shutting down"; 2]);
+        let stopping = with(|status| status.as_mut().unwrap().node.leaving = Leaving::Now);
+        assert_eq!(stopping, ["replica 2 is shutting down"; 2]);
         let partitioned = with(|status| status.as_mut().unwrap().node.cut_off = true);
         assert_eq!(partitioned, ["replica 2 has no contact with a leader"; 2]);
         let behind = with(|status| status.as_mut().unwrap().replica.last_op = OpNumber(89));

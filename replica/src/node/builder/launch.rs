@@ -79,26 +79,28 @@ pub(super) fn start<M: StateMachine>(
     notify.clone().into_iter().for_each(|notify| driver.set_notice_callback(notify));
 
     // The endpoint authenticates the packets of the node's own sessions, so they do without the client key.
-    let own = session::Group::new(&group)
+    let own_clients = session::Group::new(&group)
         .reading_at(group.follower_reads.then_some(id.index()))
         .with_timeout(options.timeout.unwrap_or(clients.timeout()));
     // By default, the requests of all members together fit into the leader's window.
     let requests_max = options.requests_max.unwrap_or(group.window_ops() as usize / group.replicas.len());
     let (publisher, status, watch) = StatusPublisher::new(id.0);
     let local = driver.open_local(requests_max, Duration::from_micros(group.timeouts.busy_poll_us))?;
-    let (mut calls, timers) =
-        (Calls::new(own.clone(), id.index(), requests_max), Arc::new(Timers::new(own.timeout())));
+    let (mut calls, timers) = (
+        Calls::new(own_clients.clone(), id.index(), requests_max),
+        Arc::new(Timers::new(own_clients.timeout())),
+    );
     calls.in_process = Some(id.index());
     (local.calls, local.status) = (Some(Arc::new(Mutex::new(calls))), Some(publisher));
     let watchdog =
         Watchdog::new(id.0, local, Arc::clone(&timers), notify.map(|notify| Box::new(notify) as _));
     let (queue, transport) = (Arc::clone(&local.consumer.queue), local.transport.clone());
-    driver.register_clients(own);
+    driver.register_clients(own_clients);
     driver.register_clients(clients.clone());
     // The clients now know the address that this member is bound to.
     let clients = clients.with_local_member(id.index());
 
-    let (monitor, (commands, received)) = (Monitor::default(), mpsc::channel());
+    let (monitor, (commands, command_receiver)) = (Monitor::default(), mpsc::channel());
     let probes = Probes::new(monitor.clone(), clients.clone(), id.index()).map_err(OpenError::Thread)?;
     let admin = Admin { commands, queue, probes, timers, leaving: Arc::default() };
     driver.set_monitor(monitor);
@@ -108,7 +110,7 @@ pub(super) fn start<M: StateMachine>(
 
     let thread = std::thread::Builder::new().name(format!("standby-{id}"));
     let thread = thread
-        .spawn(move || runtime::run(driver, received, &status, watchdog, notice_thread))
+        .spawn(move || runtime::run(driver, command_receiver, &status, watchdog, notice_thread))
         .map_err(OpenError::Thread)?;
     Ok(RawNode::new(admin, watch, choice, (transport, clients), thread))
 }

@@ -18,7 +18,7 @@ use crate::wire::codec;
 impl<M: StateMachine> Driver<M> {
     /// Builds the round for a batch. All rounds share one tag, because acks are cumulative (F9).
     fn round(&self, first: OpNumber, last: OpNumber, commit: OpNumber) -> Round {
-        // The voters as of this op count (M1).
+        // The quorum consists of the voters as of this op (M1).
         let all_voters = self.replica.voters_at(last);
         let voters = all_voters.voters().intersection(self.replica.config().others());
         Round {
@@ -115,7 +115,7 @@ impl<M: StateMachine> Driver<M> {
                 }
                 Action::LogAppend(entry) => self.persistence.storage.enqueue(&entry)?,
                 Action::InstallLog { view, keep, snapshot, entries } => {
-                    // A log must not be found without the record of how its view started (D17).
+                    // The history of how this view started must be durable before its log is (D17).
                     self.persistence.save_history(&self.replica, self.timer.start_ns, true);
                     self.persistence.storage.install(view, keep, snapshot, &entries)?;
                 }
@@ -168,7 +168,7 @@ impl<M: StateMachine> Driver<M> {
     }
 }
 
-/// Clients in this process have port 0.
+/// Sends replies over the network, or through the local transport if the port is 0.
 fn send_replies<'a>(
     endpoint: &mut Endpoint,
     local: &mut Option<Local>,

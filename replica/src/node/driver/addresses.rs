@@ -42,7 +42,7 @@ impl Addresses {
     ) -> electrode::Result<Vec<String>> {
         let (me, before) = (replica.config().me.index(), self.advertised.clone());
         let mut members = replica.addresses().resolve(&configured);
-        let own = std::mem::replace(&mut members[me], before[me]);
+        let recorded_address = std::mem::replace(&mut members[me], before[me]);
         addresses::drop_reassigned(&mut members, &configured, replica.addresses());
         let bound = endpoint.members()[me];
         let mut targets = addresses::for_endpoint(&members, me, bound);
@@ -56,11 +56,11 @@ impl Addresses {
         }
         endpoint.move_members(&targets)?;
         self.advertised.clone_from(&members);
-        if own != before[me] {
+        if recorded_address != before[me] {
             events.warn_with_hint(
                 Remedy::MoveMember,
                 &format!(
-                    "the last recorded address of this replica is {own}. If it finds no leader, start it \
+                    "the last recorded address of this replica is {recorded_address}. If it finds no leader, start it \
                  there, or move member {me} to {}",
                     before[me]
                 ),

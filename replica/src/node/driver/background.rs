@@ -29,7 +29,8 @@ struct Progress {
 }
 
 impl Progress {
-    fn during<T>(&self, is_application: bool, run: impl FnOnce() -> T) -> T {
+    /// Calls `run`, and records whether application code is running during and after the call.
+    fn track<T>(&self, is_application: bool, run: impl FnOnce() -> T) -> T {
         let step =
             |is_odd: bool| self.steps.store((self.steps.load(Relaxed) | 1) + 1 + u64::from(is_odd), Relaxed);
         step(is_application);
@@ -38,20 +39,20 @@ impl Progress {
         result
     }
 
-    fn transfer<T>(&self, run: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    fn run_io<T>(&self, run: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         if self.is_cancelled.load(Relaxed) {
             Err(io::Error::other("the node cancelled it"))
         } else {
-            self.during(false, run)
+            self.track(false, run)
         }
     }
 }
 
-struct Stream<'a, T>(T, &'a Progress);
+struct TrackedStream<'a, T>(T, &'a Progress);
 
-impl<T: Write> Write for Stream<'_, T> {
+impl<T: Write> Write for TrackedStream<'_, T> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.1.transfer(|| self.0.write(bytes))
+        self.1.run_io(|| self.0.write(bytes))
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -59,25 +60,25 @@ impl<T: Write> Write for Stream<'_, T> {
     }
 }
 
-impl<T: Read> Read for Stream<'_, T> {
+impl<T: Read> Read for TrackedStream<'_, T> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.1.transfer(|| self.0.read(bytes))
+        self.1.run_io(|| self.0.read(bytes))
     }
 }
 
-/// A closure of the application. It is dropped before its progress is.
+/// An application closure and its progress. The closure is dropped first, so that a hanging destructor is detected.
 struct Supervised<F>(Option<F>, Arc<Progress>);
 
 impl<F> Supervised<F> {
     fn call<T>(&self, call: impl FnOnce(&F, &Progress) -> T) -> T {
-        self.1.during(true, || call(self.0.as_ref().expect("only `drop` takes it"), &self.1))
+        self.1.track(true, || call(self.0.as_ref().expect("only `drop` takes it"), &self.1))
     }
 }
 
 impl<F> Drop for Supervised<F> {
     fn drop(&mut self) {
         // The panic hook reports a panic. It must not escape, because this thread may be unwinding already.
-        let _ = self.1.during(true, || guarded(|| drop(self.0.take())));
+        let _ = self.1.track(true, || guarded(|| drop(self.0.take())));
     }
 }
 
@@ -108,11 +109,12 @@ impl Background {
     pub fn supervise(&mut self, image: &mut Image, outgoing_op: Option<OpNumber>) {
         let progress = Arc::<Progress>::default();
         let write = Supervised(Some(Arc::clone(&image.write)), Arc::clone(&progress));
-        image.write = Arc::new(move |out| write.call(|write, progress| write(&mut Stream(out, progress))));
+        image.write =
+            Arc::new(move |out| write.call(|write, progress| write(&mut TrackedStream(out, progress))));
         if let verifier @ Some(_) = image.verifier.take() {
             let verify = Supervised(verifier, Arc::clone(&progress));
             image.verifier = Some(Arc::new(move |version, bytes| {
-                verify.call(|verify, progress| verify(version, &mut Stream(bytes, progress)))
+                verify.call(|verify, progress| verify(version, &mut TrackedStream(bytes, progress)))
             }));
         }
         self.images.push(Entry { progress, outgoing_op, steps: 0, checked_at: 0, stalls: 0 });

@@ -84,9 +84,9 @@ impl Inbox {
                 Ok(Packet::Row(batch)) => {
                     batch.requests().for_each(|request| replica.on_request(now, from, request))
                 }
-                Ok(Packet::Part(fragment)) => replica.on_part(now, from, fragment),
-                Ok(Packet::Have(ack)) => replica.on_have(now, from, ack),
-                Ok(Packet::GetCopy(request)) => replica.on_get_copy(now, from, request),
+                Ok(Packet::Part(fragment)) => replica.on_fragment(now, from, fragment),
+                Ok(Packet::Have(ack)) => replica.on_fragment_ack(now, from, ack),
+                Ok(Packet::GetCopy(request)) => replica.on_backup_request(now, from, request),
                 Ok(Packet::Peer(bytes)) => match (sender, codec::decode(bytes)) {
                     (Some(sender), Ok(message)) if fresh => {
                         replica.on_member_heard(now, sender, incarnation);

@@ -33,8 +33,8 @@ pub(crate) fn address_of(slot: usize) -> SocketAddr {
 pub(super) fn deliver<M: StateMachine>(replica: &mut Replica<M>, now: u64, from: SocketAddr, payload: &[u8]) {
     match Packet::parse(payload) {
         Ok(Packet::Request(request)) => replica.on_request(now, from, request),
-        Ok(Packet::Part(fragment)) => replica.on_part(now, from, fragment),
-        Ok(Packet::Have(ack)) => replica.on_have(now, from, ack),
+        Ok(Packet::Part(fragment)) => replica.on_fragment(now, from, fragment),
+        Ok(Packet::Have(ack)) => replica.on_fragment_ack(now, from, ack),
         Err(_) if replica.on_conditional(now, from, payload) => {}
         _ => debug_assert!(false, "a session sends nothing else"),
     }

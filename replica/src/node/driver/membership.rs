@@ -43,7 +43,7 @@ impl<M: StateMachine> Driver<M> {
     pub(super) fn serve_admin_requests(&mut self) -> Result<(), DriverError> {
         while let Some((from, admin_request)) = self.inbox.admin_requests.pop_front() {
             let is_authorized = self.is_member_host(from);
-            let (nonce, seen, step) = match admin_request {
+            let (nonce, last_seen, step) = match admin_request {
                 AdminRequest::Address(ChangeAddress { nonce, to: None, .. }) => {
                     self.send_member_list(from, nonce)?;
                     continue;
@@ -61,8 +61,8 @@ impl<M: StateMachine> Driver<M> {
                     self.on_inspection(from, request, is_authorized)?;
                     continue;
                 }
-                AdminRequest::Step(Request { nonce, seen, step }) => {
-                    (nonce, Some(seen).filter(|seen| seen.0 != 0), step)
+                AdminRequest::Step(Request { nonce, seen: last_seen, step }) => {
+                    (nonce, Some(last_seen).filter(|last_seen| last_seen.0 != 0), step)
                 }
                 AdminRequest::Address(ChangeAddress { nonce, member, to: Some(to), only_tries: dry_run }) => {
                     (nonce, None, Step::Move { member, to, dry_run })
@@ -71,11 +71,11 @@ impl<M: StateMachine> Driver<M> {
                     (nonce, None, Step::Vote { member, votes, dry_run })
                 }
             };
-            let is_outdated = is_authorized && self.replica.is_request_outdated(nonce, seen, step);
+            let is_outdated = is_authorized && self.replica.is_request_outdated(nonce, last_seen, step);
             let change = match step {
                 // A follower's view of the membership may be stale.
                 _ if !self.replica.is_leading() => Ok(ChangeProgress::NotLeader),
-                // The request may come from the host that the member has left.
+                // A retry of a completed move may come from the member's old host, which is no longer authorized.
                 Step::Move { member, to, .. } if self.has_moved(member, to) => Ok(ChangeProgress::Done),
                 _ if !is_authorized => Err(UNAUTHORIZED.to_owned()),
                 _ if is_outdated => Ok(ChangeProgress::UnderWay(WaitReason::Commit)),
@@ -110,7 +110,8 @@ impl<M: StateMachine> Driver<M> {
     /// Takes the next step to remove a member for good.
     pub fn remove_member(&mut self, member: ReplicaId, dry_run: bool) -> ChangeProgress {
         self.count_acks();
-        // Unspecified if the name is gone. Every release that supports removal accepts that in the log.
+        // The address is unspecified if the host name no longer resolves. Every release that supports removal
+        // accepts that in the log.
         let address = self.addresses.advertised().get(member.index()).copied();
         self.replica.remove_member(self.endpoint.now_ns(), member, address, dry_run)
     }

@@ -125,7 +125,8 @@ impl Persistence {
         }
     }
 
-    /// The storage compares the sizes, because the replica's own count restarts at each view change.
+    /// Suspends snapshots while the log is smaller than the last snapshot. The storage compares the sizes,
+    /// because the replica's own count restarts at each view change.
     fn update_snapshot_interval(&mut self, replica: &mut Replica<impl StateMachine>) {
         let Some(min) = self.snapshot_bytes_min else { return };
         let bytes = if self.storage.is_snapshot_premature() { u64::MAX } else { min };
@@ -167,8 +168,9 @@ impl Persistence {
 impl<M: StateMachine> Driver<M> {
     /// Takes over the pinned log and the directories of a machine on disk.
     ///
-    /// From now on, each snapshot also waits until the log is as large as the previous one, which bounds write amplification for
-    /// any size of state. Without this call, the replica's `snapshot_bytes` is a fixed interval.
+    /// From now on, a snapshot also waits until the log is as large as the previous snapshot, which bounds
+    /// write amplification for any size of state. Without this call, the replica's `snapshot_bytes` is a
+    /// fixed interval.
     pub(crate) fn manage_files(
         &mut self,
         pinned_log: Option<KernelLog>,

@@ -72,9 +72,9 @@ impl ReadCache {
             self.last_read_at = now;
             cache.admit(client);
             let mut response = Vec::new();
-            let cache_key = replica.cacheable_response(&message, &mut response);
-            let is_full = cache_key.is_some_and(|cache_key| cache.insert(&message, &response, cache_key));
-            if is_full && !replica.on_cache_collision() {
+            let validity = replica.cacheable_response(&message, &mut response);
+            let has_collision = validity.is_some_and(|validity| cache.insert(&message, &response, validity));
+            if has_collision && !replica.on_cache_collision() {
                 break;
             }
         }

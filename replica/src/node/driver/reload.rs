@@ -139,12 +139,16 @@ impl<M: StateMachine> Driver<M> {
     }
 
     pub(super) fn poll_reload(&mut self) {
-        let is_free = !self.reloader.poll_hook(&mut self.inbox.events, &self.endpoint);
+        let is_hook_idle = !self.reloader.poll_hook(&mut self.inbox.events, &self.endpoint);
         // One signal may request both files. Checking in this order keeps them in one reload.
         let is_requested =
-            is_free && self.reloader.settings.as_ref().is_some_and(|settings| settings.take_request());
-        if let Some((result, report)) =
-            self.reloader.keys.as_mut().filter(|_| is_free).and_then(|keys| keys.poll(&mut self.endpoint))
+            is_hook_idle && self.reloader.settings.as_ref().is_some_and(|settings| settings.take_request());
+        if let Some((result, report)) = self
+            .reloader
+            .keys
+            .as_mut()
+            .filter(|_| is_hook_idle)
+            .and_then(|keys| keys.poll(&mut self.endpoint))
         {
             self.replica.set_kernel_reads(self.endpoint.read_cache().is_some());
             report_reload(&mut self.inbox.events, result.is_ok(), &report);

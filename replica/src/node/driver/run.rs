@@ -37,7 +37,7 @@ pub(super) struct Shared<D> {
     pub slot: Mutex<Slot<D>>,
     /// The number of the job for which the driver's thread has unlocked the slot, or 0.
     pub running_job: AtomicU64,
-    /// This job ends after its current call.
+    /// The number of a job that has run too long. It must end after its current call.
     pub overdue_job: AtomicU64,
 }
 
@@ -60,7 +60,8 @@ impl<D> Shared<D> {
         lock(&self.slot).driver.take().expect("taken once")
     }
 
-    /// Runs steps until `control`, which is called before each, returns `None`. Otherwise it returns the longest sleep after that step.
+    /// Runs the event loop. `control` is called before each step, and returns the maximum sleep after that
+    /// step, or `None` to stop.
     pub fn run<M: StateMachine>(
         &self,
         control: &mut dyn FnMut(&mut Driver<M>) -> Option<Duration>,

@@ -9,7 +9,7 @@ use super::{Driver, DriverError, step};
 use crate::machine::StateMachine;
 
 /// The running job, and when it ends.
-pub(super) type Running<M> = Option<(Work<M>, u64)>;
+pub(super) type RunningJob<M> = Option<(Work<M>, u64)>;
 
 struct SlowHost<'a, M> {
     driver: &'a mut Driver<M>,
@@ -30,7 +30,7 @@ impl<M: StateMachine> Host<M> for SlowHost<'_, M> {
         if self.job_ns == 0 {
             return Ok(Some(work));
         }
-        self.driver.running = Some((work, self.driver.endpoint.now_ns() + self.job_ns));
+        self.driver.running_job = Some((work, self.driver.endpoint.now_ns() + self.job_ns));
         Ok(None)
     }
 }
@@ -44,13 +44,13 @@ impl<M: StateMachine> Driver<M> {
     ) -> Result<Option<(Duration, WakePolicy)>, DriverError> {
         self.replica.enable_external_jobs(false);
         let now = self.endpoint.now_ns();
-        if let Some((work, _)) = self.running.take_if(|(_, end)| now >= *end) {
+        if let Some((work, _)) = self.running_job.take_if(|(_, end)| now >= *end) {
             self.finish_work(work);
             self.execute_actions()?;
         }
         let sleep = step(&mut SlowHost { driver: self, calls, job_ns })?;
         let until_end =
-            self.running.as_ref().map_or(Duration::MAX, |(_, end)| Duration::from_nanos(end - now));
+            self.running_job.as_ref().map_or(Duration::MAX, |(_, end)| Duration::from_nanos(end - now));
         Ok(sleep.map(|(timeout, wake_policy)| (timeout.min(until_end), wake_policy)))
     }
 }

@@ -17,7 +17,7 @@ use crate::node::app_thread::AppThread;
 
 /// The standby arms no doorbells, so it polls at least this often while it drives.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// A reload may shorten the heartbeat interval, so a long one does not lengthen the checks.
+/// The maximum time between checks, even with a long heartbeat interval, because a reload may shorten that interval.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(25);
 
 /// How the loop has ended.
@@ -29,8 +29,8 @@ pub(crate) struct Ended<M> {
 }
 
 impl<M: StateMachine> Driver<M> {
-    /// Runs the loop on a new thread, with this one as its standby, which calls `should_abandon` often. If that returns true, this returns
-    /// `None`, and the driver is released whenever the loop ends.
+    /// Runs the event loop on a new thread, with the calling thread as its standby. Returns `None` as soon as
+    /// `should_abandon` returns true; the driver is then released in the background when the loop ends.
     pub(crate) fn run_with_standby(
         self,
         control: impl Fn(&mut Self) -> Option<Duration> + Clone + Send + 'static,
@@ -85,7 +85,7 @@ impl<M: StateMachine> Driver<M> {
         &mut self,
         control: &mut dyn FnMut(&mut Self) -> Option<Duration>,
     ) -> Result<Option<Duration>, DriverError> {
-        // This consumes a late ring, which would keep the descriptor readable.
+        // Consumes a late doorbell signal, which would keep the descriptor readable.
         self.inbox.local.iter_mut().for_each(|local| _ = local.consumer.park());
         self.unpark();
         self.endpoint.wake_up();

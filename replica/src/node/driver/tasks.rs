@@ -37,7 +37,8 @@ pub(crate) struct Tasks {
     waiting: Vec<(Task, MachineCall)>,
     /// The applied op that the waiting tasks last saw, and whether the state was loaded.
     seen: (OpNumber, bool),
-    /// Tasks added since then. Cancelled ones end when they are polled, so an idle state needs a poll now and then too.
+    /// The number of tasks added since all were last polled. Only a poll removes cancelled tasks, so this
+    /// triggers one even if the state is idle.
     added: usize,
     /// Whether the last work was tasks. Tasks and jobs alternate.
     ran_last: bool,

@@ -11,9 +11,9 @@ use super::{Driver, DriverError};
 use crate::core::{Job, MachineCall};
 use crate::machine::StateMachine;
 
-/// No further call starts after this time.
+/// The time slice of a job. No further call of the application starts after it.
 const SLICE: Duration = Duration::from_millis(5);
-/// The same outside of a view. Joining one can take many round trips, and each waits for a slice.
+/// The time slice during a view change or recovery, which can take many round trips that each wait for a slice.
 const VIEW_CHANGE_SLICE: Duration = Duration::from_micros(100);
 /// Calls between two readings of the clock, at most.
 const CALLS_PER_CHECK: u32 = 16;
@@ -80,7 +80,7 @@ pub(super) struct Work<M> {
 }
 
 impl<M: StateMachine> Work<M> {
-    /// Makes at least one call.
+    /// Runs the work for one time slice, and makes at least one call.
     #[inline(never)]
     pub fn run_slice(&mut self, is_overdue: &dyn Fn() -> bool) {
         let Self { job, tasks, is_loaded, cpu_yield, slice, .. } = self;
@@ -153,7 +153,7 @@ impl<M: StateMachine> Driver<M> {
         self.tasks.requeue(&mut work.tasks);
         self.replica.finish_job(now, work.job);
         work.outcome.unwrap_or_else(|panic| resume_unwind(panic));
-        // The invalidations are part of the state, which the next job takes away (L14).
+        // Applies the invalidations now, because the next job moves them out of the core along with the state (L14).
         self.read_cache.update(&mut self.endpoint, &mut self.replica, now);
         self.serve_reads();
         was_slow

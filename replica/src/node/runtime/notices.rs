@@ -16,7 +16,7 @@ pub(in crate::node) fn forward_notices(
 ) -> io::Result<(impl FnMut(Notice<'_>) + Clone + Send, AppThread<()>)> {
     let (queue, notices) = sync_channel::<(u64, bool, String)>(NOTICES_MAX);
     let thread = AppThread::spawn("electrode-notices".into(), move || {
-        // The panic hook has reported a panic.
+        // Panics are ignored here, because the panic hook already reports them.
         let mut call = |notice: Notice<'_>| drop(guarded(|| callback(notice)));
         for (dropped, is_warning, text) in notices {
             if dropped > 0 {

@@ -20,7 +20,7 @@ use crate::node::driver::watch::Stopped;
 use crate::node::driver::{Notice, NoticeCallback};
 use crate::util::lock;
 
-/// An idle event loop still runs twice in this time.
+/// The event loop counts as blocked after this long without a poll. Even an idle loop polls twice in this time.
 const BLOCKED_AFTER: Duration = Duration::from_millis(200);
 /// A stop leaves blocked threads behind after this many hang timeouts.
 pub(crate) const STOP_TIMEOUTS: u32 = 10;

@@ -331,7 +331,7 @@ fn load_snapshot<M: StateMachine>(
     let reader = stored.storage.open_snapshot()?.expect("the storage was opened with a snapshot");
     let total_bytes = reader.limit();
     let mut chunks = ReadChunks::new(reader, total_bytes);
-    let restored = Service::restore_parts(factory.make(), &mut chunks, total_bytes, CLIENT_SESSIONS_MAX);
+    let restored = Service::restore_chunks(factory.make(), &mut chunks, total_bytes, CLIENT_SESSIONS_MAX);
     chunks.finish().map_err(StorageError::io("reading the snapshot in", dir))?;
     let (service, op) = restored.map_err(StartError::from)?;
     if op == expected { Ok(Some((service, op))) } else { Err(StartError::Misnamed(op).into()) }

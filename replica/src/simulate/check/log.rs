@@ -13,9 +13,9 @@ use crate::core::log::LogEntry;
 impl Checker {
     /// Records the ops of a batch and returns their hashes.
     fn record_batch(&mut self, payload: &[u8]) -> Vec<u64> {
-        let known: Vec<_> = batch_ops(payload).collect();
-        let hashes = known.iter().map(|entry| entry.value).collect();
-        for entry in known {
+        let ops: Vec<_> = batch_ops(payload).collect();
+        let hashes = ops.iter().map(|entry| entry.value).collect();
+        for entry in ops {
             self.record_voter_change(&entry);
             self.contents.entry(entry.value).or_insert(entry);
         }

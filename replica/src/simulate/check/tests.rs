@@ -12,7 +12,7 @@ use crate::config::Durability;
 use crate::wire::batch::{self, BatchEntry};
 
 fn assert_violates(checker: &str, checked: Checked) {
-    let violation = checked.expect_err("a wrong history");
+    let violation = checked.expect_err("the history is invalid");
     assert_eq!(violation.checker, checker, "{violation}");
 }
 
@@ -39,7 +39,7 @@ fn one_op() -> Checker {
     }
     checker.on_prepare(0, OpNumber(1), &payload(1)).expect("the first op");
     let ack = Ack { view: View(0), op: OpNumber(1) };
-    checker.on_ack_sent(2, ack, None).expect("mode memory");
+    checker.on_ack_sent(2, ack, None).expect("memory mode needs no sync");
     checker
 }
 

@@ -40,7 +40,8 @@ impl Checker {
     /// Returns whether an uncommitted membership op may still commit.
     pub(in super::super) fn has_pending_voter_change(&self) -> bool {
         let committed = self.committed.len();
-        let uncommitted = self.leader_logs.values().flat_map(|order| order.values.iter().skip(committed));
+        let uncommitted =
+            self.leader_logs.values().flat_map(|leader_log| leader_log.values.iter().skip(committed));
         !self.voter_changes.is_empty() && { uncommitted }.any(|value| self.voter_changes.contains_key(value))
     }
 

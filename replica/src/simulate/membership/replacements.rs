@@ -48,15 +48,15 @@ impl Series {
     fn new(seed: u64, replacements: usize) -> Self {
         let mut rng = Rng::with_seed(seed);
         let faults = FaultProfile {
-            learners: replacements,
+            observers: replacements,
             clients: 1,
             fsync_ns_max: 500 * US,
             // The load never pauses, so the smallest logs would outrun every slower snapshot.
             encode_ns_max: MS,
-            // The series decides when faults end, who votes and who is lost.
-            faults_ns: u64::MAX / 2,
-            voter_change_every_ns: 0,
-            host_loss_every_ns: 0,
+            // The series itself ends the faults, changes the voters and stops members.
+            storm_ns: u64::MAX / 2,
+            vote_every_ns: 0,
+            gone_every_ns: 0,
             restore_every_ns: 0,
             playback_every_ns: 0,
             grows: false,

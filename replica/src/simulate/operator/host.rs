@@ -10,7 +10,6 @@ use electrode::types::ReplicaId;
 
 use super::network::Socket;
 use super::oracle::{Write, Writes};
-use crate::client::queue::lock;
 use crate::config::{ClusterConfig, Durability};
 use crate::core::identity::{Census, Entropy};
 use crate::core::{Replica, ReplicaConfig, Voters};
@@ -20,6 +19,7 @@ use crate::simulate::encoder::SimEncoder;
 use crate::storage::disk::Stepper;
 use crate::storage::files::{Files, SimFiles};
 use crate::storage::{self, IfEmpty, STATE_FILE};
+use crate::util::lock;
 use crate::wire::batch;
 
 /// Hints that appear in log messages and tell the simulated operator which command to run.
@@ -31,7 +31,7 @@ pub const RECOVER: &str = "run recover";
 pub struct Volume {
     pub files: SimFiles,
     /// The writes that its replica had applied some time before the last background sync.
-    pub known: Vec<Write>,
+    pub known_committed: Vec<Write>,
     /// Its replica has voted or acknowledged.
     pub has_promised: bool,
 }
@@ -140,8 +140,8 @@ impl Host {
         if group.durability == Durability::Process {
             endpoint.pin_log(Path::new(""))?;
         }
-        let memory = stored.load_into(&mut config);
-        let mut replica = Replica::start(endpoint.now_ns(), config, memory)?;
+        let stored_state = stored.load_into(&mut config);
+        let mut replica = Replica::start(endpoint.now_ns(), config, stored_state)?;
         replica.seed_address_validation(entropy.random);
         let mut driver = Driver::new(endpoint, replica, stored.storage, group.log_slots)?;
         driver.encode_with(Box::<SimEncoder>::default());

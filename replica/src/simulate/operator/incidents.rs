@@ -74,7 +74,7 @@ impl Site {
         Ok(())
     }
 
-    /// Grows the group, replaces members, and takes copies along the way.
+    /// Grows the group, replaces members, and backs up their volumes along the way.
     fn build_history(&mut self) -> Checked {
         trace!(
             self,
@@ -97,7 +97,7 @@ impl Site {
             }
         }
         if self.rng.bool() {
-            self.update_files();
+            self.update_config_files();
         }
         self.repair()?;
         let replacements = self.rng.usize(usize::from(size <= self.config.voters())..3);
@@ -125,7 +125,7 @@ impl Site {
     }
 
     fn act(&mut self, action: Action, members: &[usize]) -> Checked {
-        let (first, coin) = (members[0], self.rng.bool());
+        let (first, coin_flip) = (members[0], self.rng.bool());
         trace!(self, "> {action:?} {members:?}");
         match action {
             Action::Mount => self.mount_volumes()?,
@@ -137,7 +137,7 @@ impl Site {
                     else {
                         continue;
                     };
-                    if coin {
+                    if coin_flip {
                         host.configured = file;
                     }
                     volumes.push((member, volume));
@@ -159,15 +159,16 @@ impl Site {
             }
             Action::Heal => self.network.heal(self.now),
             Action::SetDate => {
-                let epoch_ms = self.rng.u64(if coin { 0..130 * YEAR_MS } else { 56 * YEAR_MS..59 * YEAR_MS });
+                let epoch_ms =
+                    self.rng.u64(if coin_flip { 0..130 * YEAR_MS } else { 56 * YEAR_MS..59 * YEAR_MS });
                 members.iter().for_each(|member| self.hosts[*member].epoch_ms = epoch_ms);
             }
             Action::Recover => {
                 let rounds = [1, 4, 100, 100][self.rng.usize(..4)];
-                self.recover(first, coin, rounds)?;
+                self.recover(first, coin_flip, rounds)?;
             }
             Action::Add if self.hosts.len() < MEMBERS_MAX => self.add()?,
-            Action::Add | Action::ChangeVote => self.set_vote(first, coin)?,
+            Action::Add | Action::ChangeVote => self.set_vote(first, coin_flip)?,
             Action::Move => self.move_member(first)?,
             Action::Forget => self.forget(first)?,
             _ => members.iter().for_each(|member| self.act_on_host(action, *member)),

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use electrode::simulation::Transport;
 use fastrand::Rng;
 
-use crate::client::queue::lock;
 use crate::simulate::fault_profile::MS;
+use crate::util::lock;
 
 /// The longest time that a datagram travels.
 pub const DELAY_MS_MAX: u64 = 8;

@@ -46,7 +46,7 @@ pub struct Oracle {
 }
 
 impl Oracle {
-    /// C15, C16: a leader that acknowledges a write holds all that were acknowledged before that one was sent.
+    /// C15, C16: a leader that acknowledges a write holds every write that was acknowledged before this one was sent.
     pub fn on_acknowledged(
         &mut self,
         now: u64,
@@ -71,7 +71,8 @@ impl Oracle {
         Err(Violation::new(checker, leader, detail))
     }
 
-    /// `recover` reports that it keeps the writes before `complete_until`. It may give up no write that is `held` by a member that it does not fence.
+    /// Records a recovery. It must keep the writes acknowledged before `complete_until`, and those that
+    /// unfenced members hold (`held`).
     pub fn on_recovery(&mut self, now: u64, complete_until: u64, held: &BTreeSet<Write>) {
         self.recovered_at = Some(now);
         self.required.retain(|write, (at, _)| *at < complete_until || held.contains(write));

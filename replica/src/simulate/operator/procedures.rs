@@ -56,7 +56,7 @@ impl Site {
         Ok(())
     }
 
-    /// Adds a learner. The other hosts keep their files, unless the request fails.
+    /// Adds a learner. The other hosts keep their old cluster.toml, unless the request fails.
     pub fn add(&mut self) -> Checked {
         let (member, epoch_ms) = (self.hosts.len(), self.hosts[0].epoch_ms);
         trace!(self, "> add r{member}");
@@ -75,7 +75,7 @@ impl Site {
     fn announce_address(&mut self, member: usize, flag: IfEmpty) -> Checked {
         let address = self.addresses[member];
         if !self.change(|driver| driver.change_address(id(member), address, false))? {
-            self.update_files();
+            self.update_config_files();
         }
         self.start(member, flag);
         Ok(())
@@ -92,7 +92,7 @@ impl Site {
     }
 
     /// Gives every host a current cluster.toml, and reloads it.
-    pub fn update_files(&mut self) {
+    pub fn update_config_files(&mut self) {
         for (member, host) in
             self.hosts.iter_mut().enumerate().filter(|(_, host)| host.configured != self.addresses)
         {
@@ -133,7 +133,10 @@ impl Site {
             restored.iter().all(|this| self.members().iter().all(|other| can_detect(*this, *other)));
         let running = self.hosts.iter().filter(|host| !host.is_down());
         self.oracle.keep_only(
-            &running.flat_map(|host| host.applied.iter().chain(&host.volume.known)).copied().collect(),
+            &running
+                .flat_map(|host| host.applied.iter().chain(&host.volume.known_committed))
+                .copied()
+                .collect(),
         );
         self.oracle.may_fork |= !is_detectable;
         trace!(self, "> restored {restored:?}; detectable: {is_detectable}");
@@ -143,7 +146,8 @@ impl Site {
         Ok(())
     }
 
-    /// Mounts the late volumes. A volume is outdated only if its replica has voted or acknowledged without it.
+    /// Mounts the volumes that were missing at startup. A volume is outdated only if its replica has voted or
+    /// acknowledged without it.
     pub fn mount_volumes(&mut self) -> Checked {
         let mut outdated = Vec::new();
         for member in self.members() {
@@ -213,7 +217,9 @@ impl Site {
         for (member, host) in self.hosts.iter_mut().enumerate() {
             host.volume.has_promised |= participants.contains(id(member));
             // A power loss can take writes from a log that its replica had applied.
-            host.volume.known.retain(|write| held.contains(write) || !participants.contains(id(member)));
+            host.volume
+                .known_committed
+                .retain(|write| held.contains(write) || !participants.contains(id(member)));
             // The manual asks that the absent members cannot form a quorum of their own.
             self.oracle.may_fork |= host.voters.iter().any(|voters| voters.is_quorum(recovery.fenced));
         }
@@ -247,7 +253,7 @@ impl Site {
             let since = self.now;
             for ms in 0..TIMEOUT_MS {
                 if ms == TIMEOUT_MS - 100 {
-                    self.servers.clear();
+                    self.serving_leaders.clear();
                 }
                 self.run(1)?;
                 if self.is_healthy(since) {
@@ -261,7 +267,7 @@ impl Site {
             if step > 0 {
                 self.check_one_group()?;
             }
-            self.follow_messages()?;
+            self.follow_advice()?;
         }
         let describe = |host: &Host| {
             host.replica().map(|replica| (replica.role(), replica.view().0, replica.commit().0))
@@ -272,7 +278,7 @@ impl Site {
 
     /// C17: two leaders do not take turns in acknowledging writes if one reaches the other.
     fn check_one_group(&self) -> Checked {
-        match self.servers.windows(3).find(|leaders| {
+        match self.serving_leaders.windows(3).find(|leaders| {
             leaders[0] == leaders[2] && leaders[0] != leaders[1] && self.reaches(leaders[0], leaders[1])
         }) {
             Some(leaders) => {
@@ -282,7 +288,7 @@ impl Site {
         }
     }
 
-    fn follow_messages(&mut self) -> Checked {
+    fn follow_advice(&mut self) -> Checked {
         let members = self.members();
         let is_advised = |text: &str| members.iter().any(|member| self.hosts[*member].has_logged(text));
         let (updates, recovers) =
@@ -293,7 +299,7 @@ impl Site {
         let foreign =
             members.iter().copied().find(|member| self.hosts[*member].has_logged("different cluster ID"));
         if updates && self.hosts.iter().any(|host| host.configured != self.addresses) {
-            self.update_files();
+            self.update_config_files();
         } else if members.iter().any(|member| self.hosts[*member].is_down()) {
             for member in members {
                 let host = &mut self.hosts[member];
@@ -307,7 +313,7 @@ impl Site {
             }
         } else if recovers {
             match self.recover(members[0], false, TIMEOUT_MS / 3)? {
-                Some(RecoveryError::UnlistedMembers(_)) => self.update_files(),
+                Some(RecoveryError::UnlistedMembers(_)) => self.update_config_files(),
                 Some(RecoveryError::Missing(_) | RecoveryError::AllEmpty) => {
                     drop(self.recover(members[0], true, TIMEOUT_MS / 3)?)
                 }

@@ -1,4 +1,4 @@
-//! Moves the hosts and a client forward, one millisecond at a time.
+//! The simulated deployment: advances the hosts and a client, one millisecond at a time.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -10,7 +10,6 @@ use fastrand::Rng;
 use super::host::{Host, Process, UPDATE_CONFIG, id};
 use super::network::Network;
 use super::oracle::{Oracle, check_retained};
-use crate::client::queue::lock;
 use crate::client::session::Group;
 use crate::config::{ClusterConfig, Durability};
 use crate::core::ReplicaConfig;
@@ -22,6 +21,7 @@ use crate::simulate::fault_profile::MS;
 use crate::simulate::trace::Trace;
 use crate::simulate::{Checked, Coverage, Setting};
 use crate::storage::IfEmpty;
+use crate::util::lock;
 use crate::wire::message::{ClientRequest, ReplyStatus};
 
 const CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 1, 0, 1)), 9000);
@@ -49,8 +49,8 @@ pub struct Site {
     pub network: Network,
     pub oracle: Oracle,
     pub is_writing: bool,
-    /// The members that have acknowledged writes, for a caller that has cleared the list.
-    pub servers: Vec<usize>,
+    /// The member that acknowledged each write, in order, since the list was last cleared.
+    pub serving_leaders: Vec<usize>,
     /// Datagrams for [`CONSOLE`].
     pub console: Vec<Vec<u8>>,
 }
@@ -89,7 +89,7 @@ impl Site {
             network: Network::default(),
             oracle: Oracle::default(),
             is_writing: true,
-            servers: Vec::new(),
+            serving_leaders: Vec::new(),
             console: Vec::new(),
             config,
             rng,
@@ -206,34 +206,40 @@ impl Site {
     }
 
     fn step_bootstrap_probe(&mut self, member: usize) {
-        let Host { process: Process::Joining(probe), socket, configured: file, messages, started_at, .. } =
-            &mut self.hosts[member]
+        let Host {
+            process: Process::Joining(probe),
+            socket,
+            configured: addresses,
+            messages,
+            started_at,
+            ..
+        } = &mut self.hosts[member]
         else {
             return;
         };
         let mut out = Vec::new();
         if self.now.is_multiple_of(10 * MS) {
             self.group.encode_short_status_request(probe.nonce(), &mut out);
-            file.iter().filter(|to| **to != file[member]).for_each(|to| socket.send(*to, &out));
+            addresses.iter().filter(|to| **to != addresses[member]).for_each(|to| socket.send(*to, &out));
         }
         while let Some((from, bytes)) = socket.read() {
             if let Some(sender) = self.group.claimed_sender(&bytes) {
-                probe.on_contact(self.now - *started_at, sender, file.len());
+                probe.on_contact(self.now - *started_at, sender, addresses.len());
             }
             if let Some(reply) =
-                self.group.parse(&bytes).and_then(|packet| probe.on_packet(packet, file.len()))
+                self.group.parse(&bytes).and_then(|packet| probe.on_packet(packet, addresses.len()))
             {
                 self.group.encode_payload(&reply, &mut out);
                 socket.send(from, &out);
             }
         }
         for (to, bytes) in socket.take_sent() {
-            self.network.send(self.now, &mut self.rng, file[member], to, bytes);
+            self.network.send(self.now, &mut self.rng, addresses[member], to, bytes);
         }
-        match probe.finding(self.now - *started_at, file.len()) {
+        match probe.finding(self.now - *started_at, addresses.len()) {
             Finding::HasRun => self.launch(member, IfEmpty::Lost),
             Finding::IsNew => {
-                // A group that cannot contact the member is undetectable.
+                // The member cannot detect an existing group that is unable to contact it.
                 let since = self.hosts[member].started_at;
                 let is_contacted = (0..self.hosts.len()).any(|other| {
                     let host = &self.hosts[other];
@@ -286,7 +292,7 @@ impl Site {
             {
                 let op = u64::from_le_bytes(reply.result.try_into().expect("the response is an op"));
                 self.oracle.on_acknowledged(now, member, (reply.client, op), state)?;
-                self.servers.push(member);
+                self.serving_leaders.push(member);
             }
         }
         if replica.is_normal() || replica.role() == RoleName::ViewChange {
@@ -304,13 +310,13 @@ impl Site {
             check_retained(member, &host.applied, state)?;
             host.applied.clone_from(state);
             if replica.is_normal() && state.last() > Some(&host.started_at) {
-                check_retained(member, &host.volume.known, state)?;
+                check_retained(member, &host.volume.known_committed, state)?;
             }
         }
         if syncs {
             let synced = std::mem::replace(&mut host.applied_at_sync, state.clone());
-            if synced.len() > host.volume.known.len() {
-                host.volume.known = synced;
+            if synced.len() > host.volume.known_committed.len() {
+                host.volume.known_committed = synced;
             }
         }
         self.read_output(member);

@@ -169,7 +169,7 @@ impl World {
             after: 0,
         };
         let (workload, ctx) = self.workload();
-        let checked = workload.on_response(ctx, 0, response).map(|_| ());
+        let checked = workload.answered(ctx, 0, response).map(|_| ());
         self.report(checked);
     }
 
@@ -226,6 +226,6 @@ impl World {
     }
 
     pub(in super::super) fn scenario_socket_is_full(&self, node: usize) -> bool {
-        self.scenario.as_ref().is_some_and(|scenario| scenario.full[node])
+        self.scenario.as_ref().is_some_and(|scenario| scenario.socket_full[node])
     }
 }

@@ -32,7 +32,7 @@ fn fault_free_profile(rng: &mut Rng, scenario: &Scenario) -> FaultProfile {
     profile.disable_faults();
     FaultProfile {
         authenticated: scenario.keys,
-        timeouts: TIMEOUTS,
+        times: TIMEOUTS,
         clients: 0,
         log_slots: scenario.slots,
         quorum_window: scenario.slots.max(8),
@@ -41,7 +41,7 @@ fn fault_free_profile(rng: &mut Rng, scenario: &Scenario) -> FaultProfile {
         repair_ops: 16,
         log_bytes_max: 60_000,
         interrupt: Odds::NEVER,
-        stall_advance: Odds::NEVER,
+        nudge: Odds::NEVER,
         fsync_ns_max: 100 * US,
         encode_ns_max: 0,
         fast_clocks: None,
@@ -158,8 +158,8 @@ impl Runner {
             Command::Heal { node } => world.heal(*node),
             Command::Pause(node) => world.nodes[*node].paused_until = u64::MAX,
             Command::Unpause(node) => world.unpause(*node),
-            Command::FillSocket(node) => world.scenario().full[*node] = true,
-            Command::DrainSocket(node) => world.scenario().full[*node] = false,
+            Command::FillSocket(node) => world.scenario().socket_full[*node] = true,
+            Command::DrainSocket(node) => world.scenario().socket_full[*node] = false,
             Command::Stall { node, filter, step } => world.stall(*node, filter, step),
             Command::Resume { node, filter } => return world.resume(*node, filter),
             Command::Crash(node) => {
@@ -217,7 +217,7 @@ impl Runner {
                 // This fails if no program is stalled.
                 let _ = world.resume(node, &PacketFilter::ANY);
                 world.unpause(node);
-                world.scenario().full[node] = false;
+                world.scenario().socket_full[node] = false;
                 let now = world.now;
                 world.schedule(now, SimEvent::Start { node });
             }

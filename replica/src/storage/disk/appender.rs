@@ -121,7 +121,7 @@ impl Appender {
     fn padded(&self, end: u64) -> u64 {
         let preallocates = end > self.allocated && end - self.committed <= SMALL_GROUP_BYTES;
         let wanted = if preallocates { end + PREALLOCATE_BYTES } else { end };
-        // Padding stops at the size limit, so a full segment has none. Every release refuses one that does.
+        // Padding stops at the size limit, because every release rejects a full segment that has padding.
         wanted.next_multiple_of(BLOCK_BYTES as u64).min(self.options.segment_bytes_max).max(end)
     }
 

@@ -53,8 +53,8 @@ struct Workers {
     /// The writer, if it has no thread of its own.
     writer: Option<Arc<Mutex<Writer>>>,
     syncer: Arc<Mutex<Syncer>>,
-    /// `process`: each poll writes the log, without a sync.
-    polled: bool,
+    /// Whether each poll writes the log without a sync, as in `process` mode.
+    writes_on_poll: bool,
 }
 
 /// Runs the background work on demand, for deterministic tests and simulations. Nothing becomes durable
@@ -96,8 +96,9 @@ impl DiskStorage {
         let io_error = |what| StorageError::io(what, files.path(""));
         let (progress, initial_snapshot) = (journal.progress(), journal.snapshot());
         let Options { mode, stepped, loss_window, .. } = options;
-        let polled = mode == Durability::Process;
-        let shared = Arc::new(Shared::new(progress, !polled).map_err(io_error("creating an eventfd for"))?);
+        let writes_on_poll = mode == Durability::Process;
+        let shared =
+            Arc::new(Shared::new(progress, !writes_on_poll).map_err(io_error("creating an eventfd for"))?);
         shared.lock().garbage.extend(journal.take_garbage());
         shared.lock().is_snapshot_premature = journal.is_snapshot_premature();
         let segment = journal.end().segment;
@@ -128,7 +129,7 @@ impl DiskStorage {
             let (shared, syncer) = (Arc::clone(&shared), Arc::clone(&syncer));
             thread("wal-sync", Box::new(move || run_syncer(&shared, &syncer, loss_window / SYNCS_PER_WINDOW)))
         };
-        let (threads, writer, housekeeper) = match (stepped, polled) {
+        let (threads, writer, housekeeper) = match (stepped, writes_on_poll) {
             (true, _) => (Vec::new(), unthreaded(writer), Some(Arc::new(Mutex::new(housekeeper)))),
             (false, true) => {
                 (vec![spawn_housekeeper(housekeeper)?, spawn_syncer()?], unthreaded(writer), None)
@@ -140,7 +141,7 @@ impl DiskStorage {
         let stepper = writer.clone().zip(housekeeper);
         let stepper =
             stepper.map(|(writer, housekeeper)| Stepper { writer, housekeeper, syncer: Arc::clone(&syncer) });
-        let (workers, end) = (Workers { threads, writer, syncer, polled }, progress.durable);
+        let (workers, end) = (Workers { threads, writer, syncer, writes_on_poll }, progress.durable);
         Ok((
             Self {
                 files,
@@ -163,7 +164,7 @@ impl DiskStorage {
     /// Like [`Self::flush`], and syncs the log with durability `process` too.
     fn flush_to_disk(&self) -> Result<(), StorageError> {
         self.flush()?;
-        if self.workers.polled {
+        if self.workers.writes_on_poll {
             sync(&self.workers.syncer);
         }
         self.wait(|_| true)
@@ -224,7 +225,7 @@ impl Storage for DiskStorage {
     fn save_past(&mut self, meta: &ReplicaMeta) -> Result<(), StorageError> {
         self.wait(|_| true)?;
         let from_log = (meta.cluster_id(), meta.voters());
-        if std::mem::replace(&mut self.saved, from_log) != from_log && self.workers.polled {
+        if std::mem::replace(&mut self.saved, from_log) != from_log && self.workers.writes_on_poll {
             // A power loss must not leave these without the ops that set them.
             self.flush_to_disk()?;
         }
@@ -304,12 +305,13 @@ impl Storage for DiskStorage {
     }
 
     fn poll(&mut self) -> Result<Progress, StorageError> {
-        if let Some(writer) = self.workers.writer.as_ref().filter(|_| self.workers.polled) {
+        if let Some(writer) = self.workers.writer.as_ref().filter(|_| self.workers.writes_on_poll) {
             step(writer);
         }
         let progress = self.shared.poll()?;
         // D12: a leader commits nothing more while its disk is a whole loss window behind.
-        let is_overdue = || self.workers.polled && self.shared.lock().backlog.age() > self.loss_window;
+        let is_overdue =
+            || self.workers.writes_on_poll && self.shared.lock().backlog.age() > self.loss_window;
         if progress.durable != self.reported && !is_overdue() {
             self.reported = progress.durable;
         }
@@ -324,7 +326,7 @@ impl Storage for DiskStorage {
             // A panic of the thread has been reported by its hook.
             let _ = thread.join();
         }
-        if let Some(writer) = self.workers.writer.as_ref().filter(|_| self.workers.polled) {
+        if let Some(writer) = self.workers.writer.as_ref().filter(|_| self.workers.writes_on_poll) {
             while step(writer) {}
         }
         if has_threads {

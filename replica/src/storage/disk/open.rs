@@ -161,7 +161,7 @@ pub(in crate::storage) fn open(
         (snapshot, log) = (orphan, Vec::new());
     }
 
-    // After the log, so that an interrupted first start can be repeated.
+    // The state file is written after the log, so that an interrupted first start can be repeated.
     let (mut state, is_first_start) = StateFile::begin_incarnation(
         &*files,
         mode,

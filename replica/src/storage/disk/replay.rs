@@ -100,12 +100,12 @@ fn replay_until(
     }
     let mut state: Option<State> = None;
     let mut read = |number| {
-        let end_at = match limit {
+        let tolerance = match limit {
             _ if number < last => Tolerance::Strict,
             Some(_) => Tolerance::AnyDamage,
             None => Tolerance::TornTail,
         };
-        let mut scan = segment::scan(files, owner, number, end_at)?;
+        let mut scan = segment::scan(files, owner, number, tolerance)?;
         if let Some(limit) =
             limit.filter(|limit| limit.segment == number && limit.bytes < scan.valid_bytes as u64)
         {

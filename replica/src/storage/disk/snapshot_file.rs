@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_named_only_if_its_whole_image_decodes() {
+    fn snapshot_is_stored_only_if_it_decodes() {
         const BYTES: usize = 200_000;
         for decoded_bytes in [BYTES - 1, BYTES, BYTES + 1] {
             let snapshot = || {

@@ -1,4 +1,4 @@
-//! Writes an incoming snapshot to an unfinished file. The file gets its name when it is installed, so a restart removes it until then.
+//! Writes an incoming snapshot to a temporary file, which is renamed when it is installed. A restart before that removes it.
 
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -37,7 +37,7 @@ impl StagingArea {
 
     pub(super) fn staging(&self, files: &Arc<dyn Files>, shared: &Arc<Shared>) -> Staging {
         let (owner, numbers, commit) = (self.owner, self.numbers.clone(), self.commit.clone());
-        // The directory's lock ends with the storage.
+        // A weak reference, so that dropping the storage releases the directory's lock.
         let (files, shared) = (Arc::downgrade(files), Arc::clone(shared));
         Staging::new(move || {
             let Some(files) = files.upgrade() else { return Box::new(io::sink()) };
@@ -54,7 +54,7 @@ impl StagingArea {
                 file,
             };
             if is_append_only {
-                // The header holds the checksum of what follows it.
+                // Buffers in memory instead, because the header holds the body's checksum and cannot be rewritten.
                 return Box::new(Vec::new());
             }
             staged.append(&[0; size_of::<Header>()]);
@@ -92,7 +92,7 @@ impl StagedFile {
         }
     }
 
-    /// Names the file. It is on disk when this returns, but has no effect until the log refers to it.
+    /// Syncs the file and renames it into place. It has no effect until the log refers to it.
     pub(super) fn finish(mut self) -> Result<SnapshotRef, StorageError> {
         let mut file = self.file.take().expect("a failed storage installs nothing");
         file.rewrite_start(snapshot_file::header(self.owner, self.snapshot).as_bytes())?;

@@ -22,7 +22,8 @@ pub(super) fn id(dir: &File) -> io::Result<String> {
     Ok(format!("{device:x}-{:x}", superblock(device).or_else(of_mount).unwrap_or(0)))
 }
 
-/// These file systems have a directory in sysfs while they are mounted anywhere, and sysfs reuses no inode number.
+/// Identifies a mounted ext4, XFS or F2FS file system by the inode of its sysfs directory. That directory
+/// exists while the file system is mounted anywhere, and sysfs never reuses inode numbers.
 fn superblock(device: u64) -> Option<u64> {
     let link = fs::read_link(format!("/sys/dev/block/{}:{}", major(device), minor(device))).ok()?;
     let entry = |kind| Path::new("/sys/fs").join(kind).join(link.file_name()?).metadata().ok();

@@ -37,7 +37,7 @@ impl<M> Recorder<M> {
 }
 
 impl<M: StateMachine> Workload for Recorder<M> {
-    fn factory(&self) -> Factory<Box<dyn StateMachine>> {
+    fn machines(&self) -> Factory<Box<dyn StateMachine>> {
         let machines = self.subject.factory.clone();
         Factory::new(move || Box::new(machines.make()) as _)
     }
@@ -56,13 +56,13 @@ impl<M: StateMachine> Workload for Recorder<M> {
         Ok((kind, bytes))
     }
 
-    fn on_response(&mut self, _: Context<'_>, client: usize, response: Response) -> Result<usize, Violation> {
+    fn answered(&mut self, _: Context<'_>, client: usize, response: Response) -> Result<usize, Violation> {
         let InFlight { kind, predecessors, .. } = self.in_flight.remove(&client).expect("it was sent");
         self.calls.push(Call { kind, predecessors, response });
         Ok(0)
     }
 
-    fn on_failure(&mut self, _: Context<'_>, client: usize, error: &RequestError) -> Checked {
+    fn failed(&mut self, _: Context<'_>, client: usize, error: &RequestError) -> Checked {
         let request = self.in_flight.remove(&client).expect("it was sent");
         if *error != RequestError::Refused {
             return Ok(());

@@ -8,9 +8,9 @@ use bytes::BufMut;
 use zerocopy::byteorder::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-/// Fragments in the initial window of a transfer, and in the response to a [`Have`].
+/// Fragments in the initial window of a transfer, and in the response to a [`FragmentAck`].
 pub const WINDOW_FRAGMENTS: usize = 16;
-/// The header length of a [`Part`].
+/// The header length of a [`Fragment`].
 pub const FRAGMENT_HEADER_BYTES: usize = size_of::<FragmentHeader>();
 const _: () = assert!(FRAGMENT_HEADER_BYTES == 32 && size_of::<AckHeader>() == 24);
 

@@ -45,7 +45,7 @@ pub struct ChangeAddress {
     pub member: ReplicaId,
     /// The new address.
     pub to: Option<SocketAddr>,
-    /// Whether to only check that the change is possible.
+    /// Whether this is a dry run, which only checks that the change is possible.
     pub only_tries: bool,
 }
 

@@ -39,7 +39,7 @@ pub struct ChangeVote {
     pub member: ReplicaId,
     /// `true` to promote, `false` to demote.
     pub votes: bool,
-    /// Whether to only check that the change is possible.
+    /// Whether this is a dry run, which only checks that the change is possible.
     pub only_tries: bool,
 }
 

@@ -111,8 +111,8 @@ impl PeerMessage {
             Self::NeedPrepares { view, have: from, upto: to }
             | Self::GetState { view, after: from, upto: to } => view_ok(view) && op_ok(from) && op_ok(to),
             Self::Backlog { view, limit, .. } => view_ok(view) && limit.as_ref().is_none_or(op_ok),
-            Self::Nack { view, have, after, upto } => {
-                view_ok(view) && op_ok(have) && op_ok(after) && op_ok(upto)
+            Self::Nack { view, have: last_op, after, upto } => {
+                view_ok(view) && op_ok(last_op) && op_ok(after) && op_ok(upto)
             }
             Self::Stable { view, op } | Self::StateGone { view, oldest: op } => view_ok(view) && op_ok(op),
             Self::DoViewChange { view, vote } | Self::DoViewChangeAmong { view, vote, .. } => {

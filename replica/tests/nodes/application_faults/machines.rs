@@ -214,7 +214,7 @@ impl<const CHECKS: bool> App for Counter<CHECKS> {
     }
 }
 
-/// Has the methods that an `App` lacks, and restores within the protocol.
+/// A raw machine with the methods that an `App` lacks. It does not restore concurrently.
 pub struct Raw(pub FailpointId, pub Typed<Counter<false>>);
 
 impl StateMachine for Raw {

@@ -188,7 +188,7 @@ impl Cluster {
             .map_err(text)
     }
 
-    /// Repeats the phase's action until it has met the fault, because elections and compaction have no fixed timing.
+    /// Repeats the phase's action until the failpoint fires, because elections and compaction have no fixed timing.
     fn trigger_fault(&mut self) -> Result<(), String> {
         eventually(|| {
             elect(&self.nodes, 0);
@@ -334,7 +334,7 @@ fn every_call_has_its_outcome() {
 }
 
 #[test]
-fn a_query_that_fails_everywhere_returns_its_error_and_stops_nobody() {
+fn query_failing_everywhere_stops_no_member() {
     let mut cluster = Cluster::new("disk read everywhere", Read, Fault::Error, 0);
     assert_eq!(cluster.trigger_fault(), Err(text(Reason::ReadFailed("injected".into()))));
     let local = cluster.node(1).read_local(Message(cluster.point, 0, false)).wait();
@@ -357,7 +357,7 @@ fn a_blocked_event_loop_still_times_out_calls_and_stops() {
 }
 
 #[test]
-fn a_restore_may_pause_for_longer_than_a_donor_keeps_an_idle_snapshot() {
+fn slow_restore_outlasts_donor_idle_timeout() {
     let mut cluster = Cluster::new("disk restore", Restore, Fault::Slow(Duration::from_secs(13)), 30 << 20);
     cluster.trigger_fault().unwrap();
     cluster.add(0).unwrap();

@@ -31,7 +31,7 @@ impl TestHook {
 
     /// Returns whether `BPF_PROG_TEST_RUN` accepts `frame`. It needs more than an Ethernet header, and at TC
     /// a complete IP header.
-    pub fn takes(self, frame: &[u8]) -> bool {
+    pub fn accepts(self, frame: &[u8]) -> bool {
         let min_len = match (self, frame.get(12..14)) {
             (Self::Tc, Some([0x08, 0x00])) => 34,
             (Self::Tc, Some([0x86, 0xdd])) => 54,

@@ -103,7 +103,7 @@ impl Bytecode {
     }
 
     /// Records that the copy of `op` for `peer` failed, as the egress program does (L7).
-    pub fn miss(&self, op: OpNumber, view: View, peer: usize) {
+    pub fn record_missed(&self, op: OpNumber, view: View, peer: usize) {
         self.inspector.record_missed(op, view, peer);
     }
 }
@@ -124,7 +124,7 @@ fn test_run(program: &OwnedFd, frame: &[u8], out: &mut [u8]) -> io::Result<(u32,
 }
 
 /// Derives a run's outcome from the one counter that it incremented, apart from the doorbell's.
-fn outcome(
+pub fn outcome(
     kernel: &Kernel,
     before: &[u64; Verdict::ALL.len()],
     action: Action,

@@ -61,7 +61,7 @@ struct StartedRound {
     threshold: u32,
 }
 
-struct User {
+struct UserSpace {
     memory: Arc<LoomMemory>,
     leader: Leader,
     epoch: Epoch,
@@ -76,7 +76,7 @@ fn voters() -> ReplicaSet {
     ReplicaSet::all(MEMBERS).without(ReplicaId(0))
 }
 
-impl User {
+impl UserSpace {
     fn step(&mut self, step: Step) {
         match step {
             Begin { op, threshold } => self.begin(OpNumber(op), threshold),
@@ -167,7 +167,7 @@ impl User {
         }
         self.check_match_indexes(results);
         let woke = results.iter().filter(|(_, outcome)| outcome.woke).count();
-        assert!(woke <= 1, "one doorbell was taken {woke} times");
+        assert!(woke <= 1, "one doorbell was claimed {woke} times");
         let crossed = results
             .iter()
             .any(|(_, outcome)| matches!(outcome.verdict, Verdict::PassQuorum | Verdict::DropQuorumQuiet));
@@ -213,7 +213,7 @@ fn counted(verdict: Verdict) -> bool {
 fn run(bug: Plant, scenario: &Scenario) -> Vec<Verdict> {
     let gate = GateWord { state: GateState::Lead, busy: false, epoch: FIRST, op: OpNumber(0) };
     let memory = Arc::new(LoomMemory::new(bug, gate, VIEW, 0, scenario.window));
-    let mut user = User {
+    let mut user = UserSpace {
         memory: Arc::clone(&memory),
         leader: Leader::new(FIRST),
         epoch: FIRST,

@@ -9,7 +9,7 @@ use crate::abi::Verdict::{
 
 fn one_round() -> Scenario {
     Scenario {
-        name: "three members complete a round of two",
+        name: "three members ack a round with threshold 2",
         window: 1,
         setup: &[Begin { op: 1, threshold: 2 }],
         acks: [vec![ack(1, 1), ack(2, 1)], vec![ack(3, 1)]],
@@ -21,7 +21,7 @@ fn one_round() -> Scenario {
 
 fn repeated() -> Scenario {
     Scenario {
-        name: "one member thrice does not complete a round of two",
+        name: "three acks from one member do not reach threshold 2",
         window: 1,
         setup: &[Begin { op: 1, threshold: 2 }],
         acks: [vec![ack(1, 1), ack(1, 1)], vec![ack(1, 1)]],

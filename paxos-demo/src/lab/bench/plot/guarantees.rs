@@ -3,10 +3,10 @@
 use super::canvas::{Bar, Plot};
 use super::{THROUGHPUT, colours, describe_setting, point};
 use crate::lab::report::{Run, Series, Setting, series};
-use electrode_replica::node::config::Durability;
+use electrode_replica::Durability;
 
-/// The name of the varied parameter.
-pub const VARIED: &str = "promises";
+/// Identifies this chart's varied parameter to [`describe_setting`].
+pub const VARIED: &str = "guarantees";
 
 /// Draws the backends that ran both with and without a stronger guarantee.
 pub fn draw(runs: &[Run]) -> Option<Plot> {

@@ -124,11 +124,12 @@ fn incomparable_reports_are_rejected() {
         assert!(text.contains(what) && text.contains("cannot be plotted together"), "{text}");
     }
     // A third report that matches both does not hide their difference.
-    let between =
+    let draw_error =
         |changes: [fn(&mut Report); 3]| draw(&changes.map(report), dir.path()).unwrap_err().to_string();
-    let text = between([|_| (), |report| report.host.hook.clear(), |report| report.host.hook = "xdp".into()]);
+    let text =
+        draw_error([|_| (), |report| report.host.hook.clear(), |report| report.host.hook = "xdp".into()]);
     assert!(text.contains("the hook differs (tc, xdp)"), "{text}");
-    let text = between([
+    let text = draw_error([
         |_| (),
         |report| report.runs.iter_mut().for_each(|run| run.seconds = 5.2),
         |report| report.runs.iter_mut().for_each(|run| run.seconds = 5.4),
@@ -199,9 +200,9 @@ fn guarantee_bars_include_baseline() {
 
 #[test]
 fn bars_and_curves_share_colours() {
-    let mut alone = run("ebpf", 0, 15.0);
-    alone.offloads = vec!["quorum".into()];
-    let chart = offloads(&[run("udp", 0, 10.0), alone, run("ebpf", 0, 20.0)]).unwrap();
+    let mut single_offload = run("ebpf", 0, 15.0);
+    single_offload.offloads = vec!["quorum".into()];
+    let chart = offloads(&[run("udp", 0, 10.0), single_offload, run("ebpf", 0, 20.0)]).unwrap();
     let bars: Vec<_> = chart.bars_drawn().iter().map(|bar| (bar.name.as_str(), bar.colour)).collect();
     assert_eq!(bars, [("udp", 0), ("ebpf (quorum)", FIXED_COLOUR_NAMES.len()), ("ebpf", 1)]);
 }

@@ -24,8 +24,8 @@ fn histogram(values: &[u64]) -> Histogram<u64> {
 
 /// Returns the error for the second report.
 fn merge_error(reports: &[LoadReport]) -> String {
-    let (part, reason) = LoadReport::join(reports).unwrap_err();
-    assert_eq!(part, 1);
+    let (index, reason) = LoadReport::join(reports).unwrap_err();
+    assert_eq!(index, 1);
     reason
 }
 

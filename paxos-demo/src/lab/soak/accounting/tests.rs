@@ -1,4 +1,4 @@
-//! Tests of the packet accounting, with synthetic counters.
+//! Tests of the packet accounting, with synthetic counters. The parent module explains their names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,10 +55,10 @@ fn unbalanced_with(changes: &[(usize, &'static str, u64)], drops: u64) -> Vec<St
     unbalanced(members)
 }
 
-const PREPARES: &str = "every Prepare and Commit was judged once by a follower";
-const ACKS: &str = "every ack was judged once by the leader";
-const PREPARES_AND_ACKS: &str = "no loss excuses a Prepare and an ack";
-const ALL: &str = "no loss excuses two packets";
+const PREPARES: &str = "every Prepare and Commit got one verdict at a follower";
+const ACKS: &str = "every ack got one verdict at the leader";
+const PREPARES_AND_ACKS: &str = "losses cover Prepares and acks together";
+const ALL: &str = "losses cover all packets together";
 
 #[test]
 fn single_uncounted_packet_is_detected() {
@@ -70,11 +70,11 @@ fn single_uncounted_packet_is_detected() {
         ((0, "drop_vote", 10), &[ACKS, PREPARES_AND_ACKS, ALL]),
         // A missing Prepare and a surplus ack cancel in the combined equations.
         ((2, "tx_ack", 9), &[PREPARES, ACKS]),
-        ((0, "carrier", 9), &["replica 0: every carrier met the broadcast program"]),
-        ((0, "clone_sent", 19), &["replica 0: every carrier became its copies"]),
-        ((0, "pass_message", 13), &["replica 0: what the programs passed reached the socket"]),
-        ((0, "heard_outside", 11), &["replica 0: what the socket gave was read"]),
-        ((0, "sent", 22), &["replica 0: what was queued was handed to the socket"]),
+        ((0, "carrier", 9), &["replica 0: every template reached the broadcast program"]),
+        ((0, "clone_sent", 19), &["replica 0: every template was copied to its targets"]),
+        ((0, "pass_message", 13), &["replica 0: every passed packet reached the socket"]),
+        ((0, "heard_outside", 11), &["replica 0: every received packet was classified"]),
+        ((0, "sent", 22), &["replica 0: every queued packet was handed to the socket"]),
     ] {
         assert_eq!(unbalanced(group(&[change])), expected, "{change:?}");
     }
@@ -94,9 +94,9 @@ fn only_send_error_explains_lost_template() {
     let mut changes = vec![(0, "carriers_lost", 1), (0, "carrier", 9), (0, "clone_sent", 18)];
     changes.extend([(1, "tx_ack", 9), (2, "tx_ack", 9), (0, "drop_vote", 8), (0, "drop_vote_repeated", 9)]);
     let of_leader = [
-        "replica 0: every carrier met the broadcast program",
-        "replica 0: every lost carrier was refused by the socket",
-        "replica 0: every carrier became its copies",
+        "replica 0: every template reached the broadcast program",
+        "replica 0: every lost template was refused by the socket",
+        "replica 0: every template was copied to its targets",
     ];
     assert_eq!(unbalanced(group(&changes)), [of_leader, [PREPARES, PREPARES_AND_ACKS, ALL]].concat());
     changes.extend([(0, "sent", 22), (0, "send_failed", 1)]);
@@ -161,10 +161,8 @@ fn equation_displays_both_sides() {
             .map(Equation::to_string)
             .collect::<Vec<_>>()
             .join("\n");
-    assert!(
-        text.contains(
-            "replica 0: every carrier met the broadcast program: 10 = 10 [carriers 10 | carrier 10]"
-        )
-    );
+    assert!(text.contains(
+        "replica 0: every template reached the broadcast program: 10 = 10 [carriers 10 | carrier 10]"
+    ));
     assert!(text.contains("difference 22"), "{text}");
 }

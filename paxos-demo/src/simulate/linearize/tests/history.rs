@@ -30,7 +30,7 @@ impl Mix {
 #[derive(Copy, Clone, Debug)]
 pub(super) enum Event {
     Call(u64, Request),
-    Answer(u64, Answer),
+    Response(u64, Answer),
 }
 
 /// The state of a client's request in flight.
@@ -126,7 +126,7 @@ impl Script {
         for (operation, client_id) in self.operations.iter().zip(&self.client_ids) {
             events.push((operation.called, Event::Call(*client_id, operation.request)));
             if let Some((at, response)) = operation.answered {
-                events.push((at, Event::Answer(*client_id, response)));
+                events.push((at, Event::Response(*client_id, response)));
             }
         }
         events.sort_by_key(|(at, _)| *at);

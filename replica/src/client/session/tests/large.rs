@@ -156,7 +156,7 @@ fn download_resumes_and_never_mixes_results() {
     let result: Vec<u8> = (0..5000).map(|i| i as u8).collect();
     let announce = |session: &mut Session, bytes: &[u8]| announce(&group, session, bytes, now);
     let asks = |session: &Session| match group.parse(packet(session)) {
-        Some(Packet::Have(have)) => have.have as usize,
+        Some(Packet::Have(fragment_ack)) => fragment_ack.have as usize,
         other => panic!("{other:?}"),
     };
     let send = |session: &mut Session, whole: &[u8], from: usize, to: usize, asks: bool| {

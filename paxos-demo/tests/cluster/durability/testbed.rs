@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use paxos_demo::cluster::process::ReplicaProcess;
-use paxos_demo::session::Group;
+use paxos_demo::lab::cluster::process::ReplicaProcess;
+use paxos_demo::store::session::Group;
 use tempfile::TempDir;
 
 use super::host::{Host, enter_namespaces};
@@ -19,7 +19,7 @@ pub const ALL: &[usize] = &[0, 1, 2];
 pub const LOSS_WINDOW: Duration = Duration::from_secs(1);
 
 /// A cluster whose replicas each have an ext4 image.
-pub struct Site {
+pub struct Testbed {
     // Dropped in this order.
     replicas: BTreeMap<usize, ReplicaProcess>,
     pub hosts: Vec<Host>,
@@ -33,7 +33,7 @@ fn address(id: usize) -> SocketAddr {
     ([127, 0, 0, 1], 7100 + id as u16).into()
 }
 
-impl Site {
+impl Testbed {
     /// Starts three replicas and writes some keys.
     pub fn new(durability: Durability) -> Self {
         Self::with_voters(durability, ALL.len(), false)
@@ -52,11 +52,11 @@ impl Site {
         }
         config.save(&dir.path().join("cluster.toml")).unwrap();
         let hosts = (0..voters).map(|id| Host::new(dir.path().join(format!("host-{id}")))).collect();
-        let mut site = Self { replicas: BTreeMap::new(), hosts, dir, config, keys: 0 };
-        site.start(&Vec::from_iter(0..voters), &["--bootstrap"]);
-        site.write(20);
-        site.check();
-        site
+        let mut testbed = Self { replicas: BTreeMap::new(), hosts, dir, config, keys: 0 };
+        testbed.start(&Vec::from_iter(0..voters), &["--bootstrap"]);
+        testbed.write(20);
+        testbed.check();
+        testbed
     }
 
     pub fn add_voter(&mut self) {
@@ -90,8 +90,7 @@ impl Site {
     pub fn cut(&self, pairs: &[(usize, usize)]) {
         let rule =
             |(from, to)| format!("udp sport {} udp dport {} drop;", address(from).port(), address(to).port());
-        let rules: String =
-            pairs.iter().flat_map(|&(one, other)| [(one, other), (other, one)]).map(rule).collect();
+        let rules: String = pairs.iter().flat_map(|&(a, b)| [(a, b), (b, a)]).map(rule).collect();
         let chain = format!("chain cut {{ type filter hook input priority 0; {rules} }};");
         succeed(
             Command::new("nft")
@@ -231,7 +230,7 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl Drop for Testbed {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.replicas.iter().for_each(|(id, replica)| eprintln!("replica {id}:\n{}", replica.log_tail()));

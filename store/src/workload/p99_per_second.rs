@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-pub(super) struct Seconds {
+pub(super) struct P99PerSecond {
     current: Histogram<u64>,
     ends: Instant,
     /// The percentile of each completed second, in nanoseconds.
     pub p99: Vec<f64>,
 }
 
-impl Seconds {
+impl P99PerSecond {
     pub fn new(start: Instant) -> Self {
         Self { current: super::latencies(&[]), ends: start + Duration::from_secs(1), p99: Vec::new() }
     }
@@ -37,7 +37,7 @@ mod tests {
     #[test]
     fn every_second_gets_a_percentile() {
         let start = Instant::now();
-        let mut seconds = Seconds::new(start);
+        let mut seconds = P99PerSecond::new(start);
         for (ms, ns) in (1..=100).map(|n| (n, n)).chain([(1500, 7), (3500, 2000)]) {
             seconds.record(start + Duration::from_millis(ms), Duration::from_nanos(ns));
         }
