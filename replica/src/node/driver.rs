@@ -364,10 +364,8 @@ impl<M: StateMachine> Driver<M> {
             self.replica.on_snapshot_stream(now, op, stream);
         }
         self.background.poll(&mut self.replica, &mut self.inbox.events, now);
-        let failure = self.encoder.failure().inspect(|_| self.replica.on_outgoing_snapshot_failed(now, None));
-        if let Some(reason) = failure.or_else(|| {
-            self.persistence.storage.snapshot_failure().inspect(|_| self.replica.on_snapshot_failed(now))
-        }) {
+        if let Some(reason) = self.encoder.failure().or_else(|| self.persistence.storage.snapshot_failure()) {
+            self.replica.on_snapshot_fault(now, None);
             self.inbox.events.warn(&format!(
                 "cannot create a snapshot: {reason}; this replica cannot serve state transfers or compact \
                  its log on disk"

@@ -37,8 +37,8 @@ impl<M: StateMachine> Replica<M> {
         read.caller.reply(&mut self.ctx, &self.state, ReplyStatus::BadRequest, &result);
     }
 
-    /// A snapshot for a member or a backup has failed, or the driver has given up on the `stalled` one.
-    pub(crate) fn on_outgoing_snapshot_failed(&mut self, now: u64, stalled: Option<OpNumber>) {
+    /// The state machine has failed to write a snapshot, or the driver has given up on the `stalled` one.
+    pub(crate) fn on_snapshot_fault(&mut self, now: u64, stalled: Option<OpNumber>) {
         self.on_snapshot_failed(now);
         self.donor.abandon(stalled);
         self.backlog.on_fault(&mut self.ctx, &self.state, &self.peers);

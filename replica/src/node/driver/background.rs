@@ -181,7 +181,7 @@ impl Background {
                 entry.progress.is_cancelled.store(true, Relaxed);
                 *abandoned_snapshots += 1;
                 events.warn("gave up a snapshot that hangs, so that another member sends one");
-                replica.on_outgoing_snapshot_failed(now, stalled);
+                replica.on_snapshot_fault(now, stalled);
             }
         }
     }
