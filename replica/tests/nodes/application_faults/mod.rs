@@ -130,7 +130,11 @@ impl Cluster {
         });
         (group.timeouts.leader_timeout_ms, group.timeouts.heartbeat_interval_ms) =
             (LEADER_TIMEOUT.as_millis() as u64, 25);
-        (group.timeouts.busy_poll_us, group.log_slots, group.quorum_window) = (0, 64, 64);
+        group.timeouts.busy_poll_us = 0;
+        // A small window saves memory, but limits the size of a command.
+        if phase != Compact {
+            (group.log_slots, group.quorum_window) = (64, 64);
+        }
         let (root, victim) =
             (tempfile::tempdir().unwrap(), if matches!(phase, Restore | BackUp | Start) { 2 } else { 0 });
         let mut cluster = Self {
